@@ -41,9 +41,8 @@ fn process(of: &Options) -> Option<ingress::process::Options> {
         return None;
     }
     let (group, bytes) = (cgroup(of), memory_bytes(of));
-    let confine = move |pid| {
-        runtime::confine::limit_memory(&group, pid, bytes).map_err(|why| client::error::chain(&why))
-    };
+    let confine =
+        move |pid| runtime::confine::limit_memory(&group, pid, bytes).map_err(std::io::Error::other);
     Some(ingress::process::Options { directory: of.data_dir.clone(), confine: Arc::new(confine) })
 }
 

@@ -1,6 +1,7 @@
 //! Joins the archive of logs and its forwarders to a node agent.
 
 use std::{
+    io,
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
     sync::Arc,
@@ -10,7 +11,10 @@ use api::{
     log_search::{Found, Search},
     quantity::Quantity,
 };
-use futures::future::{BoxFuture, join_all};
+use futures::{
+    TryFutureExt,
+    future::{BoxFuture, join_all},
+};
 use k8s_openapi::api::core::v1::Pod;
 use pod_logs::{Archive, Budget, Destination, Forwarder, Identity, Owner, Protocol};
 use tokio_util::sync::CancellationToken;
@@ -93,8 +97,8 @@ impl node_agent::LogArchive for KeptLogs {
         self.archive.shrink()
     }
 
-    fn search(&self, search: Search) -> BoxFuture<'static, Result<Found, String>> {
-        self.archive.clone().search(search)
+    fn search(&self, search: Search) -> BoxFuture<'static, io::Result<Found>> {
+        Box::pin(self.archive.clone().search(search).map_err(io::Error::other))
     }
 }
 

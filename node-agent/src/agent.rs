@@ -117,8 +117,8 @@ impl Agent {
                 options.host_root = None;
             }
         }
-        let cpus = Cpus::load(&options, Topology::read()).map_err(Error::Options)?;
-        let credential_providers = Providers::load(&options).map_err(Error::Options)?;
+        let cpus = Cpus::load(&options, Topology::read())?;
+        let credential_providers = Providers::load(&options)?;
         let server = match &options.server_tls {
             Some(tls) => Some(Server::bind(options.server_addr, tls)?),
             None => None,
@@ -137,7 +137,7 @@ impl Agent {
         clock: Clock,
     ) -> Result<Self, Error> {
         options.validate()?;
-        let cpus = Cpus::load(&options, Topology(Vec::new())).map_err(Error::Options)?;
+        let cpus = Cpus::load(&options, Topology(Vec::new()))?;
         let agent = Self { host, is_simulated: true, ..Self::with(options, objects, runtime, cpus) };
         Ok(agent.on(Arc::new(kernel::Fake::default()), clock))
     }
@@ -327,9 +327,8 @@ fn spawn_upkeep(
     shutdown: &CancellationToken,
 ) -> Result<(), Error> {
     let options = &shared.options;
-    let hard = Threshold::parse(&options.eviction_hard).map_err(Error::Options)?;
-    let soft =
-        Soft::parse(&options.eviction_soft, &options.eviction_soft_grace_period).map_err(Error::Options)?;
+    let hard = Threshold::parse(&options.eviction_hard)?;
+    let soft = Soft::parse(&options.eviction_soft, &options.eviction_soft_grace_period)?;
     let (shared, shutdown) = (|| Arc::clone(shared), || shutdown.clone());
     spawn(parts, "machine shutdown", node::shutdown::run(shared(), pods.clone(), orders.clone(), shutdown()));
     spawn(parts, "eviction", Watchdog::new(shared(), pods.clone(), orders, hard, soft).run(shutdown()));

@@ -7,6 +7,11 @@ use k8s_openapi::api::core::v1::Pod;
 
 use crate::{limits, spec};
 
+/// A budget is used up.
+#[derive(Debug, thiserror::Error)]
+#[error("{0} would take more than {1} bytes")]
+pub struct Exceeded(&'static str, usize);
+
 /// Bytes that are left for something.
 #[derive(Debug)]
 pub struct Budget {
@@ -28,10 +33,10 @@ impl Budget {
     }
 
     /// Takes bytes, or says that there are too many.
-    pub fn spend(&self, bytes: usize) -> Result<(), String> {
+    pub fn spend(&self, bytes: usize) -> Result<(), Exceeded> {
         self.spent.set(self.spent.get().saturating_add(bytes));
         if self.spent.get() > self.max {
-            return Err(format!("{} would take more than {} bytes", self.what, self.max));
+            return Err(Exceeded(self.what, self.max));
         }
         Ok(())
     }

@@ -15,6 +15,11 @@ use parking_lot::Mutex;
 use serde::{Serialize, de::DeserializeOwned};
 use tracing::warn;
 
+/// A checkpoint could not be written.
+#[derive(Debug, thiserror::Error)]
+#[error("write checkpoint {0}")]
+pub struct Error(PathBuf, #[source] io::Error);
+
 /// One value for each pod that has any, by UID.
 #[derive(Debug)]
 pub struct Checkpoints<T> {
@@ -48,12 +53,12 @@ impl<T: Clone + Default + Serialize + DeserializeOwned> Checkpoints<T> {
     }
 
     /// Changes that of a pod, which begins as the default. Nothing has changed unless it is on disk.
-    pub fn update(&self, uid: &str, change: impl FnOnce(&mut T)) -> Result<(), String> {
+    pub fn update(&self, uid: &str, change: impl FnOnce(&mut T)) -> Result<(), Error> {
         let mut pods = self.pods.lock();
         let mut value = pods.get(uid).cloned().unwrap_or_default();
         change(&mut value);
         let path = self.pods_dir.join(uid).join(self.file);
-        write(&path, &value).map_err(|e| format!("write checkpoint {}: {e}", path.display()))?;
+        write(&path, &value).map_err(|e| Error(path, e))?;
         pods.insert(uid.to_owned(), value);
         Ok(())
     }

@@ -21,7 +21,7 @@ use crate::{
     csi,
     gc::{self, log_links::Link},
     manifest::ManifestDirectory,
-    pod::{allocation::Record, hook, last_words, observed, start::Start, users},
+    pod::{ConfigError, allocation::Record, hook, last_words, observed, start::Start, users},
     probe::{
         Purpose,
         check::{self, Finding, Subject},
@@ -61,7 +61,7 @@ pub trait Host: Send + Sync + 'static {
     /// The volumes of a pod that the node has no room to attach.
     async fn volumes_over_limit(&self, shared: &Shared, uid: &str) -> Vec<String>;
     /// Takes all volumes away from a pod that runs no more.
-    async fn take_volumes_away(&self, shared: &Arc<Shared>, uid: &str) -> Result<(), String>;
+    async fn take_volumes_away(&self, shared: &Arc<Shared>, uid: &str) -> Result<(), volume::Error>;
     /// The volumes that must stay attached; `None` if that cannot be told now.
     async fn volumes_in_use(&self, shared: &Shared) -> Option<Vec<String>>;
     /// Lets local persistent volumes hold so many bytes, and removes others. Answers which have grown and which are gone.
@@ -83,7 +83,7 @@ pub trait Host: Send + Sync + 'static {
         container: &Container,
         variables: &[(String, String)],
         images: &Images,
-    ) -> Result<(Vec<v1::Mount>, Vec<v1::Device>), String>;
+    ) -> Result<(Vec<v1::Mount>, Vec<v1::Device>), ConfigError>;
     /// Makes the link by which log collectors find a container.
     fn link_log(&self, options: &Options, link: &Link);
     /// The termination message of a container, from its file or its log.
@@ -96,7 +96,7 @@ pub trait Host: Send + Sync + 'static {
     /// Runs a probe once.
     async fn probe(&self, subject: &Subject, purpose: Purpose, probe: &Probe) -> Finding;
     /// Runs a lifecycle hook to its end. Cancel-safe.
-    async fn hook(&self, target: &hook::Target<'_>, hook: &LifecycleHandler) -> Result<(), String>;
+    async fn hook(&self, target: &hook::Target<'_>, hook: &LifecycleHandler) -> Result<(), hook::Error>;
 }
 
 /// The machine on which this process runs.
@@ -158,7 +158,7 @@ impl Host for Local {
         csi::attachment::over_limit(shared, uid).await
     }
 
-    async fn take_volumes_away(&self, shared: &Arc<Shared>, uid: &str) -> Result<(), String> {
+    async fn take_volumes_away(&self, shared: &Arc<Shared>, uid: &str) -> Result<(), volume::Error> {
         // All volumes of a pod go at once, whatever their plugins.
         let all = Box::pin(volume::take_away(shared, uid));
         shared.measurements.storage_operation("volume_unmount", "", all).await
@@ -194,7 +194,7 @@ impl Host for Local {
         container: &Container,
         variables: &[(String, String)],
         images: &Images,
-    ) -> Result<(Vec<v1::Mount>, Vec<v1::Device>), String> {
+    ) -> Result<(Vec<v1::Mount>, Vec<v1::Device>), ConfigError> {
         let mounts = start.mounts(container, variables, images)?;
         let pod_dir = start.shared.options.pod_dir(spec::uid(&start.pod));
         Ok((mounts, volume::mounts::devices(&start.pod, container, &pod_dir)?))
@@ -238,7 +238,7 @@ impl Host for Local {
         check::run(subject, probe).await
     }
 
-    async fn hook(&self, target: &hook::Target<'_>, handler: &LifecycleHandler) -> Result<(), String> {
+    async fn hook(&self, target: &hook::Target<'_>, handler: &LifecycleHandler) -> Result<(), hook::Error> {
         hook::run(target, handler).await
     }
 }

@@ -1,6 +1,7 @@
 //! The seam to what keeps the logs of containers after the agent has removed them.
 
 use std::{
+    io,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -24,7 +25,7 @@ pub trait LogArchive: Send + Sync {
     fn shrink(&self) -> bool;
 
     /// One page of the lines that match.
-    fn search(&self, search: Search) -> BoxFuture<'static, Result<Found, String>>;
+    fn search(&self, search: Search) -> BoxFuture<'static, io::Result<Found>>;
 }
 
 /// Tells the archive about these pods.

@@ -224,8 +224,8 @@ impl Options {
                 }
             }
         }
-        Soft::parse(&self.eviction_soft, &self.eviction_soft_grace_period).map_err(Error::Options)?;
-        Threshold::parse(&self.eviction_hard).map(|_| ()).map_err(Error::Options)
+        Soft::parse(&self.eviction_soft, &self.eviction_soft_grace_period)?;
+        Threshold::parse(&self.eviction_hard).map(|_| ())
     }
 
     /// What the system has, or its default, and what the agent has.

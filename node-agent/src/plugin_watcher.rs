@@ -12,6 +12,7 @@ use std::{
     time::Duration,
 };
 
+use client::error::chain;
 use proto::registration::{InfoRequest, RegistrationStatus, registration_client::RegistrationClient};
 use tokio::{
     task::{Id, JoinError, JoinSet},
@@ -23,11 +24,37 @@ use tracing::warn;
 use crate::{
     csi, device, dra, limits,
     shared::Shared,
-    sys::socket::{ask, channel},
+    sys::socket::{CallError, ask, channel},
 };
 
 /// A socket as it was when we saw it: another one may take its path.
 type Identity = (u64, i64, i64);
+
+/// Why a plugin was not registered.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum Error {
+    #[error("the plugin has no name")]
+    NoName,
+    #[error("no handler registered for plugin type: {0} at socket {1}")]
+    UnknownType(String, PathBuf),
+    #[error("DRA driver {0}: none of the services {1:?} is supported, only {2} is")]
+    DraServices(String, Vec<String>, &'static str),
+    #[error("requested API versions {0:?} are not supported, only {1:?} is")]
+    DeviceVersions(Vec<String>, &'static str),
+    #[error("the ResourceName {0:?} is invalid")]
+    ResourceName(String),
+    #[error("the node has {0} resources of device plugins already")]
+    TooManyResources(usize),
+    #[error("the node agent is ending")]
+    ShuttingDown,
+    #[error(transparent)]
+    Csi(csi::Error),
+    #[error(transparent)]
+    Call(#[from] CallError),
+    #[error(transparent)]
+    Task(#[from] JoinError),
+}
 
 /// What we know of a socket.
 #[derive(Clone, Debug, PartialEq)]
@@ -60,7 +87,7 @@ pub async fn run(shared: Arc<Shared>, shutdown: CancellationToken) {
 struct Registry {
     shared: Arc<Shared>,
     known: BTreeMap<PathBuf, Plugin>,
-    tasks: JoinSet<Result<(), String>>,
+    tasks: JoinSet<Result<(), Error>>,
     subjects: HashMap<Id, (PathBuf, Identity)>,
 }
 
@@ -117,14 +144,14 @@ impl Registry {
         }
     }
 
-    fn settle(&mut self, done: Result<(Id, Result<(), String>), JoinError>) {
+    fn settle(&mut self, done: Result<(Id, Result<(), Error>), JoinError>) {
         let (id, outcome) = match done {
             Ok(done) => done,
-            Err(error) => (error.id(), Err(error.to_string())),
+            Err(error) => (error.id(), Err(error.into())),
         };
         let Some((socket, identity)) = self.subjects.remove(&id) else { return };
         if let Err(error) = &outcome {
-            warn!(socket = %socket.display(), error, "a plugin of the node could not be registered");
+            warn!(socket = %socket.display(), error = chain(error), "a plugin of the node could not be registered");
         }
         // Another socket may have taken its place meanwhile.
         let Some(plugin) = self.known.get_mut(&socket).filter(|plugin| plugin.identity == identity) else {
@@ -176,7 +203,7 @@ fn sockets(dir: &Path, depth: usize, found: &mut BTreeMap<PathBuf, Identity>) ->
 }
 
 /// Asks who is there, and says what became of it.
-async fn register(shared: &Shared, socket: &Path) -> Result<(), String> {
+async fn register(shared: &Shared, socket: &Path) -> Result<(), Error> {
     let mut plugin = RegistrationClient::new(channel(socket));
     let limit = limits::PLUGIN_TIMEOUT;
     let said = ask("GetInfo", limit, plugin.get_info(InfoRequest {})).await?;
@@ -184,19 +211,19 @@ async fn register(shared: &Shared, socket: &Path) -> Result<(), String> {
     let endpoint = if said.endpoint.is_empty() { socket } else { Path::new(&said.endpoint) };
     let endpoint = shared.csi.layout().meant(endpoint);
     let outcome = match said.r#type.as_str() {
-        _ if name.is_empty() => Err("the plugin has no name".to_owned()),
-        "CSIPlugin" => csi::registration::register(shared, name, versions, &endpoint, socket).await,
+        _ if name.is_empty() => Err(Error::NoName),
+        "CSIPlugin" => {
+            csi::registration::register(shared, name, versions, &endpoint, socket).await.map_err(Error::Csi)
+        }
         "DRAPlugin" => dra::registration::register(&shared.dra, name, versions, &endpoint, socket),
         "DevicePlugin" => device::registration::register(&shared.devices, name, versions, &endpoint).await,
-        other => {
-            Err(format!("no handler registered for plugin type: {other} at socket {}", socket.display()))
-        }
+        other => Err(Error::UnknownType(other.to_owned(), socket.to_owned())),
     };
-    let error = outcome.as_ref().err().cloned().unwrap_or_default();
+    let error = outcome.as_ref().err().map(|error| chain(error)).unwrap_or_default();
     let status = RegistrationStatus { plugin_registered: outcome.is_ok(), error };
     // The sidecar ends when it hears of a failure, and comes again with a new socket.
     let told = ask("NotifyRegistrationStatus", limit, plugin.notify_registration_status(status)).await;
-    outcome.and(told.map(|_| ()))
+    outcome.and(told.map(drop).map_err(Error::Call))
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ use proto::pod_resources::{
 };
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
+use tower::BoxError;
 use tracing::warn;
 
 use crate::{
@@ -25,10 +26,10 @@ use crate::{
 pub async fn run(shared: Arc<Shared>, pods: Informer<Pod>, shutdown: CancellationToken) {
     let serve = async {
         let path = shared.options.root_dir.join("pod-resources/kubelet.sock");
-        let incoming = socket::listen(&path).map_err(|e| e.to_string())?;
+        let incoming = socket::listen(&path)?;
         let service = PodResourcesListerServer::new(Service { shared, pods });
         let server = tonic::transport::Server::builder().add_service(service);
-        server.serve_with_incoming(incoming).await.map_err(|e| e.to_string())
+        server.serve_with_incoming(incoming).await.map_err(BoxError::from)
     };
     if let Some(ended) = shutdown.run_until_cancelled(Box::pin(serve)).await {
         warn!(error = ended.err(), "the pod resources API is not served on this node");

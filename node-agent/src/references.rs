@@ -244,7 +244,7 @@ pub struct Hold {
 
 impl Hold {
     /// Waits until everything held is known, or says what is not.
-    pub async fn synced(&self) -> Result<(), String> {
+    pub async fn synced(&self) -> Result<(), env::Error> {
         let all = async {
             for watched in self.held.values() {
                 match &watched.copy {
@@ -254,15 +254,14 @@ impl Hold {
                 }
             }
         };
-        let late = "failed to sync configmap or secret cache: timed out waiting for the condition";
-        tokio::time::timeout(limits::REFERENCE_TIMEOUT, all).await.map_err(|_| late.to_owned())
+        tokio::time::timeout(limits::REFERENCE_TIMEOUT, all).await.map_err(|_| env::Error::NotSynced)
     }
 
     /// The bundle that a source names, or all bundles of its signer.
     pub fn trust_bundles(
         &self,
         source: &ClusterTrustBundleProjection,
-    ) -> Result<Vec<Arc<ClusterTrustBundle>>, String> {
+    ) -> Result<Vec<Arc<ClusterTrustBundle>>, env::Error> {
         let (kind, name) = of_trust_bundle(source);
         match &self.get(kind, name)?.copy {
             Copy::TrustBundles(informer) => Ok(informer.list()),
@@ -270,26 +269,24 @@ impl Hold {
         }
     }
 
-    fn get(&self, kind: Kind, name: &str) -> Result<&Watched, String> {
+    fn get(&self, kind: Kind, name: &str) -> Result<&Watched, env::Error> {
         let reference = Reference { kind, name: name.to_owned() };
-        self.held.get(&reference).map(Arc::as_ref).ok_or_else(|| {
-            format!(
-                "{name:?} is not among the at most {} ConfigMaps and Secrets of the pod",
-                limits::POD_REFERENCES_MAX
-            )
-        })
+        self.held
+            .get(&reference)
+            .map(Arc::as_ref)
+            .ok_or_else(|| env::Error::TooManyReferences(name.to_owned()))
     }
 }
 
 impl env::Sources for Hold {
-    fn config_map(&self, name: &str) -> Result<Option<Arc<ConfigMap>>, String> {
+    fn config_map(&self, name: &str) -> Result<Option<Arc<ConfigMap>>, env::Error> {
         match &self.get(Kind::ConfigMap, name)?.copy {
             Copy::ConfigMap(informer) => Ok(informer.find(&self.namespace, name)),
             Copy::Secret(_) | Copy::TrustBundles(_) => Ok(None),
         }
     }
 
-    fn secret(&self, name: &str) -> Result<Option<Arc<Secret>>, String> {
+    fn secret(&self, name: &str) -> Result<Option<Arc<Secret>>, env::Error> {
         match &self.get(Kind::Secret, name)?.copy {
             Copy::Secret(informer) => Ok(informer.find(&self.namespace, name)),
             Copy::ConfigMap(_) | Copy::TrustBundles(_) => Ok(None),

@@ -16,6 +16,28 @@ pub const NAMESPACE: &str = "kube-system";
 /// Its name.
 pub const NAME: &str = "kube-dns";
 
+/// An invalid entry of the ConfigMap, with its key.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}: {1}")]
+pub struct Invalid(String, Fault);
+
+/// What is wrong with an entry.
+#[derive(Debug, thiserror::Error)]
+enum Fault {
+    #[error("expected stubDomains, upstreamNameservers or autopath")]
+    UnknownKey,
+    #[error("there are more than {STUB_DOMAINS_MAX}")]
+    TooManyDomains,
+    #[error("{0:?} is no DNS name")]
+    Name(String),
+    #[error("{0:?} is no address")]
+    Address(String),
+    #[error(transparent)]
+    Bool(std::str::ParseBoolError),
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+}
+
 /// Settings that all nodes share, and that may change while they run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Config {
@@ -29,43 +51,41 @@ pub struct Config {
 
 impl Config {
     /// Reads the data of the ConfigMap, or says which key is wrong.
-    pub fn read(data: &BTreeMap<String, String>) -> Result<Self, String> {
+    pub fn read(data: &BTreeMap<String, String>) -> Result<Self, Invalid> {
         let mut config = Self::default();
         for (key, value) in data {
             let read = match key.as_str() {
                 "stubDomains" => stub_domains(value).map(|domains| config.stub_domains = domains),
                 "upstreamNameservers" => upstream(value).map(|servers| config.upstream = servers),
-                "autopath" => {
-                    value.trim().parse().map(|on| config.autopath = on).map_err(|why| format!("{why}"))
-                }
-                _ => Err("expected stubDomains, upstreamNameservers or autopath".to_owned()),
+                "autopath" => value.trim().parse().map(|on| config.autopath = on).map_err(Fault::Bool),
+                _ => Err(Fault::UnknownKey),
             };
-            read.map_err(|why| format!("{key}: {why}"))?;
+            read.map_err(|why| Invalid(key.clone(), why))?;
         }
         Ok(config)
     }
 }
 
-fn stub_domains(json: &str) -> Result<Vec<(Name, Vec<SocketAddr>)>, String> {
-    let domains: BTreeMap<String, Vec<String>> = serde_json::from_str(json).map_err(|why| why.to_string())?;
+fn stub_domains(json: &str) -> Result<Vec<(Name, Vec<SocketAddr>)>, Fault> {
+    let domains: BTreeMap<String, Vec<String>> = serde_json::from_str(json)?;
     if domains.len() > STUB_DOMAINS_MAX {
-        return Err(format!("there are more than {STUB_DOMAINS_MAX}"));
+        return Err(Fault::TooManyDomains);
     }
     let read = |(domain, servers): (&String, &Vec<String>)| {
-        let name = absolute(domain).ok_or_else(|| format!("{domain:?} is no DNS name"))?;
+        let name = absolute(domain).ok_or_else(|| Fault::Name(domain.clone()))?;
         Ok((name, addresses(servers)?))
     };
     domains.iter().map(read).collect()
 }
 
-fn upstream(json: &str) -> Result<Vec<SocketAddr>, String> {
-    addresses(&serde_json::from_str::<Vec<String>>(json).map_err(|why| why.to_string())?)
+fn upstream(json: &str) -> Result<Vec<SocketAddr>, Fault> {
+    addresses(&serde_json::from_str::<Vec<String>>(json)?)
 }
 
-fn addresses(servers: &[String]) -> Result<Vec<SocketAddr>, String> {
+fn addresses(servers: &[String]) -> Result<Vec<SocketAddr>, Fault> {
     let read = |server: &String| {
         let without_port = server.parse::<IpAddr>().map(|ip| SocketAddr::new(ip, 53));
-        without_port.or_else(|_| server.parse()).map_err(|_| format!("{server:?} is no address"))
+        without_port.or_else(|_| server.parse()).map_err(|_| Fault::Address(server.clone()))
     };
     servers.iter().map(read).collect()
 }
@@ -79,7 +99,7 @@ fn absolute(name: &str) -> Option<Name> {
 mod tests {
     use super::*;
 
-    fn read(key: &str, value: &str) -> Result<Config, String> {
+    fn read(key: &str, value: &str) -> Result<Config, Invalid> {
         Config::read(&[(key.to_owned(), value.to_owned())].into())
     }
 
@@ -92,9 +112,9 @@ mod tests {
 
     #[test]
     fn a_mistake_is_named_with_its_key() {
-        let why = read("stubDomains", r#"{"corp": ["ns1"]}"#).unwrap_err();
+        let why = read("stubDomains", r#"{"corp": ["ns1"]}"#).unwrap_err().to_string();
         assert_eq!(why, r#"stubDomains: "ns1" is no address"#);
-        assert!(read("autopath", "yes").unwrap_err().starts_with("autopath: "));
-        assert!(read("stubdomains", "{}").unwrap_err().starts_with("stubdomains: expected"));
+        assert!(read("autopath", "yes").unwrap_err().to_string().starts_with("autopath: "));
+        assert!(read("stubdomains", "{}").unwrap_err().to_string().starts_with("stubdomains: expected"));
     }
 }

@@ -21,7 +21,7 @@ use tracing::{info, warn};
 
 use crate::{
     autopath::Autopath,
-    config::Config,
+    config::{Config, Invalid},
     forward::{Forwarder, Host},
     handler::{Configured, Handler},
     limits,
@@ -139,7 +139,7 @@ impl Server {
         Ok(())
     }
 
-    fn configure(&self, config: Result<Config, String>) {
+    fn configure(&self, config: Result<Config, Invalid>) {
         let current = self.handler.configured.borrow().clone();
         match config {
             Ok(config) if config == current.config => {}
@@ -152,7 +152,7 @@ impl Server {
                 self.replace(config, current.host.clone());
             }
             Err(why) => {
-                warn!(error = why, "the ConfigMap kube-system/kube-dns is wrong; cluster DNS stays as it is")
+                warn!(error = %why, "the ConfigMap kube-system/kube-dns is wrong; cluster DNS stays as it is")
             }
         }
     }

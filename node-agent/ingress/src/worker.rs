@@ -70,7 +70,7 @@ impl Worker {
         Ok(Self {
             address: settings.address,
             proxy,
-            terminator: Arc::new(Terminator::new().map_err(io::Error::other)?),
+            terminator: Arc::new(Terminator::new()?),
             tasks: TaskTracker::new(),
             tcp: Open::new(),
             udp: Open::new(),

@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, warn};
 
 use crate::{
-    Budget, Identity, Protocol,
+    Budget, Identity, Protocol, SearchError,
     budget::{self, Candidate},
     limits,
     reader::Record,
@@ -32,8 +32,6 @@ const IDENTITY: &str = "pod.json";
 const POSITIONS: &str = "sent.json";
 /// The extension of files that are not complete. They are removed at the start.
 const TEMPORARY: &str = "tmp";
-const OTHER_MOUNT: &str =
-    "no logs are kept, searched or forwarded: the logs of pods are on another mount than the kept ones";
 
 /// The logs of a node, those that the agent has removed included. A pod is known by the name of its log directory.
 pub struct Archive {
@@ -143,7 +141,7 @@ impl Archive {
                     if error.kind() != io::ErrorKind::CrossesDevices {
                         warn!(path = %file.path().display(), %error, "a log cannot be kept");
                     } else if !self.is_across_mounts.swap(true, Relaxed) {
-                        error!(kept = %self.root.display(), "{OTHER_MOUNT}");
+                        error!(kept = %self.root.display(), "{}", SearchError::OtherMount);
                     }
                 }
             }
@@ -207,8 +205,8 @@ impl Archive {
     }
 
     /// Why the archive has none of the logs, if that is so.
-    pub(crate) fn check(&self) -> Result<(), String> {
-        if self.is_across_mounts.load(Relaxed) { Err(OTHER_MOUNT.to_owned()) } else { Ok(()) }
+    pub(crate) fn check(&self) -> Result<(), SearchError> {
+        if self.is_across_mounts.load(Relaxed) { Err(SearchError::OtherMount) } else { Ok(()) }
     }
 
     /// Looks at the index, which is locked meanwhile.

@@ -45,3 +45,4 @@ pub use archive::Archive;
 pub use budget::Budget;
 pub use forward::{Destination, Error, Forwarder, Protocol};
 pub use identity::{Identity, Owner};
+pub use search::SearchError;

@@ -13,6 +13,24 @@ use tracing::warn;
 
 use crate::{Archive, Identity, limits, reader::Reader, segment::Name};
 
+/// Why a search failed.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum SearchError {
+    #[error(
+        "no logs are kept, searched or forwarded: the logs of pods are on another mount than the kept ones"
+    )]
+    OtherMount,
+    #[error("the search takes too long: ask for fewer pods or a shorter time")]
+    Timeout,
+    #[error("cannot read a log")]
+    Read(#[source] io::Error),
+    #[error(transparent)]
+    Query(Box<dyn std::error::Error + Send + Sync>),
+    #[error(transparent)]
+    Task(#[from] tokio::task::JoinError),
+}
+
 /// A file that may have lines that match.
 struct File {
     pod: String,
@@ -33,7 +51,7 @@ struct Scan<'a> {
 impl Archive {
     /// One page of the lines that match, or why not. Dropping the future ends the work.
     #[boxed]
-    pub async fn search(self: Arc<Self>, search: Search) -> Result<Found, String> {
+    pub async fn search(self: Arc<Self>, search: Search) -> Result<Found, SearchError> {
         let stop = CancellationToken::new();
         let _stop = stop.clone().drop_guard();
         let in_turn = async {
@@ -42,8 +60,8 @@ impl Archive {
             tokio::task::spawn_blocking(move || archive.find(&search, Timestamp::now(), &stop)).await
         };
         match tokio::time::timeout(limits::SEARCH_TIMEOUT, in_turn).await {
-            Ok(found) => found.map_err(|error| error.to_string())?,
-            Err(_) => Err("the search takes too long: ask for fewer pods or a shorter time".to_owned()),
+            Ok(found) => found?,
+            Err(_) => Err(SearchError::Timeout),
         }
     }
 
@@ -52,9 +70,10 @@ impl Archive {
         search: &Search,
         now: Timestamp,
         stop: &CancellationToken,
-    ) -> Result<Found, String> {
-        let pattern = search.pattern().map_err(|why| why.to_string())?;
-        let selector = LabelSelector::parse(&search.selector).map_err(|why| why.to_string())?;
+    ) -> Result<Found, SearchError> {
+        let pattern = search.pattern().map_err(|why| SearchError::Query(why.into()))?;
+        let selector =
+            LabelSelector::parse(&search.selector).map_err(|why| SearchError::Query(why.into()))?;
         let horizon = if search.follow { now.checked_sub(limits::FOLLOW_DELAY).unwrap_or(now) } else { now };
         let horizon = search.until.map_or(horizon, |until| until.min(horizon));
         let (mut files, live) = self.files(search, &selector);
@@ -73,7 +92,7 @@ impl Archive {
                 Err((io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof, error)) => {
                     warn!(pod = file.pod, name = %file.name, %error, "a kept log is damaged");
                 }
-                Err((_, error)) => return Err(format!("cannot read a log: {error}")),
+                Err((_, error)) => return Err(SearchError::Read(error)),
             }
         }
         let more = scan.page.edge().is_some();

@@ -188,7 +188,7 @@ fn a_search_fails_where_no_log_can_be_linked() {
     let node = Node { dir, archive };
     node.write(WEB, [(1, "F one")]);
     let found = node.archive.find(&all(), Timestamp::now(), &CancellationToken::new());
-    assert!(found.unwrap_err().contains("another mount"));
+    assert!(found.unwrap_err().to_string().contains("another mount"));
 }
 
 /// Answers one request, and gives its text.

@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::Pod;
-use node_agent::spec::{self, Role};
+use node_agent::{
+    pod::ConfigError,
+    spec::{self, Role},
+};
 
 use crate::limits;
 
@@ -27,11 +30,13 @@ pub(crate) struct Behavior {
 
 impl Behavior {
     /// The error says which annotation cannot be read.
-    pub(crate) fn of(pod: &Pod, role: Role) -> Result<Self, String> {
+    pub(crate) fn of(pod: &Pod, role: Role) -> Result<Self, ConfigError> {
         let is_of_job = client::refs::controller_of(&pod.metadata).is_some_and(|owner| owner.kind == "Job");
         let run_for = duration(pod, RUN_FOR, is_of_job.then_some(limits::JOB_RUN))?;
         let exit_code = match spec::annotations(&pod.metadata).get(EXIT_CODE) {
-            Some(text) => text.parse().map_err(|_| format!("annotation {EXIT_CODE} is not a number"))?,
+            Some(text) => {
+                text.parse().map_err(|_| ConfigError::Annotation { key: EXIT_CODE, expected: "a number" })?
+            }
             None => 0,
         };
         let stop_after = duration(pod, STOP_AFTER, Some(Duration::ZERO))?;
@@ -44,18 +49,22 @@ impl Behavior {
     }
 }
 
-pub(crate) fn ready_after(pod: &Pod) -> Result<Option<Duration>, String> {
+pub(crate) fn ready_after(pod: &Pod) -> Result<Option<Duration>, ConfigError> {
     duration(pod, READY_AFTER, Some(Duration::ZERO))
 }
 
-fn duration(pod: &Pod, key: &str, default: Option<Duration>) -> Result<Option<Duration>, String> {
+fn duration(
+    pod: &Pod,
+    key: &'static str,
+    default: Option<Duration>,
+) -> Result<Option<Duration>, ConfigError> {
     match spec::annotations(&pod.metadata).get(key).map(String::as_str) {
         None => Ok(default),
         Some("forever" | "never") => Ok(None),
         Some(text) => {
             let parsed =
                 text.parse::<SignedDuration>().ok().and_then(|signed| Duration::try_from(signed).ok());
-            parsed.map(Some).ok_or_else(|| format!("annotation {key} is not a duration such as 10s"))
+            parsed.map(Some).ok_or(ConfigError::Annotation { key, expected: "a duration such as 10s" })
         }
     }
 }

@@ -16,7 +16,7 @@ use node_agent::{
     gc::log_links::Link,
     host::{Claims, Host},
     manifest::ManifestDirectory,
-    pod::{allocation::Record, hook, observed, start::Start},
+    pod::{ConfigError, allocation::Record, hook, observed, start::Start},
     probe::{
         Purpose,
         check::{Finding, Subject},
@@ -24,7 +24,7 @@ use node_agent::{
     shared::Shared,
     spec::{self, Role},
     sys::{Facts, clock},
-    volume::{Failure, Work, mounts::Images},
+    volume::{self, Failure, Work, mounts::Images},
 };
 use tokio_util::sync::CancellationToken;
 
@@ -97,7 +97,7 @@ impl Host for Machine {
         Vec::new()
     }
 
-    async fn take_volumes_away(&self, _: &Arc<Shared>, _: &str) -> Result<(), String> {
+    async fn take_volumes_away(&self, _: &Arc<Shared>, _: &str) -> Result<(), volume::Error> {
         Ok(())
     }
 
@@ -128,7 +128,7 @@ impl Host for Machine {
         container: &Container,
         _: &[(String, String)],
         _: &Images,
-    ) -> Result<(Vec<v1::Mount>, Vec<v1::Device>), String> {
+    ) -> Result<(Vec<v1::Mount>, Vec<v1::Device>), ConfigError> {
         let role = spec::container(&start.pod, &container.name).map_or(Role::Regular, |(role, _)| role);
         let behavior = Behavior::of(&start.pod, role)?;
         self.with(|state, _| {
@@ -170,7 +170,7 @@ impl Host for Machine {
         ))
     }
 
-    async fn hook(&self, target: &hook::Target<'_>, handler: &LifecycleHandler) -> Result<(), String> {
+    async fn hook(&self, target: &hook::Target<'_>, handler: &LifecycleHandler) -> Result<(), hook::Error> {
         if handler.http_get.is_some() { Ok(()) } else { hook::run(target, handler).await }
     }
 }

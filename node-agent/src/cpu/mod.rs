@@ -25,11 +25,21 @@ use tokio::sync::Notify;
 
 use self::{set::CpuSet, topology::Topology};
 use crate::{
-    Options,
-    checkpoint::Checkpoints,
+    Error, Options,
+    checkpoint::{self, Checkpoints},
     resources::{self, Qos},
     spec::{self, Role},
 };
+
+/// Why a pod gets no exclusive CPUs.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum AdmitError {
+    #[error("not enough cpus available to satisfy request: requested={0}, available={1}")]
+    NotEnough(usize, usize),
+    #[error(transparent)]
+    Checkpoint(#[from] checkpoint::Error),
+}
 
 /// As the kubelet's `cpuManagerPolicy`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,26 +68,28 @@ pub struct Cpus {
 
 impl Cpus {
     /// As the last agent left them, on this machine.
-    pub fn load(options: &Options, topology: Topology) -> Result<Self, String> {
-        let reserved = set::parse(&options.reserved_system_cpus)?;
+    pub fn load(options: &Options, topology: Topology) -> Result<Self, Error> {
+        let text = &options.reserved_system_cpus;
+        let reserved = set::parse(text)
+            .ok_or_else(|| Error::Options(format!("{text:?} is no list of CPUs such as 0-3,8")))?;
         let all = topology.cpus();
         if !reserved.is_subset(&all) {
-            return Err(format!(
+            return Err(Error::Options(format!(
                 "reservedSystemCPUs are not among the CPUs of this machine, {}",
                 set::format(&all)
-            ));
+            )));
         }
         if options.cpu_manager_policy == Policy::Static && reserved.is_empty() {
-            return Err(
-                "cpuManagerPolicy static needs reservedSystemCPUs, so that some CPUs stay shared".into()
-            );
+            return Err(Error::Options(
+                "cpuManagerPolicy static needs reservedSystemCPUs, so that some CPUs stay shared".into(),
+            ));
         }
         let assigned = Checkpoints::load(options.pods_dir(), "cpus.json");
         Ok(Self { policy: options.cpu_manager_policy, topology, reserved, assigned, changed: Notify::new() })
     }
 
     /// Gives a new pod the CPUs that it is to have to itself. Pods are admitted one after the other.
-    pub fn admit(&self, uid: &str, pod: &Pod) -> Result<(), String> {
+    pub fn admit(&self, uid: &str, pod: &Pod) -> Result<(), AdmitError> {
         if self.policy == Policy::None || self.assigned.contains(uid) {
             return Ok(());
         }
@@ -147,7 +159,7 @@ fn exclusive_count(pod: &Pod, container: &Container) -> usize {
 }
 
 /// Chooses for all containers of a pod. What an init container had goes to those after it first.
-fn assign(pod: &Pod, topology: &Topology, mut free: CpuSet) -> Result<Assignment, String> {
+fn assign(pod: &Pod, topology: &Topology, mut free: CpuSet) -> Result<Assignment, AdmitError> {
     let (mut assignment, mut reusable) = (Assignment::new(), CpuSet::new());
     for (role, container) in spec::containers(pod) {
         let count = exclusive_count(pod, container);
@@ -155,10 +167,9 @@ fn assign(pod: &Pod, topology: &Topology, mut free: CpuSet) -> Result<Assignment
             continue;
         }
         let reused = topology.take(&reusable, count.min(reusable.len())).unwrap_or_default();
-        let fresh = topology.take(&free, count - reused.len()).ok_or_else(|| {
-            let available = free.len() + reusable.len();
-            format!("not enough cpus available to satisfy request: requested={count}, available={available}")
-        })?;
+        let fresh = topology
+            .take(&free, count - reused.len())
+            .ok_or_else(|| AdmitError::NotEnough(count, free.len() + reusable.len()))?;
         let cpus = &reused | &fresh;
         free = &free - &cpus;
         reusable = if role == Role::Init { &reusable | &cpus } else { &reusable - &cpus };
@@ -181,7 +192,7 @@ mod tests {
         serde_json::from_value(json!({"spec": {"initContainers": init, "containers": containers}})).unwrap()
     }
 
-    fn load(dir: &tempfile::TempDir, cpu_manager_policy: Policy, reserved: &str) -> Result<Cpus, String> {
+    fn load(dir: &tempfile::TempDir, cpu_manager_policy: Policy, reserved: &str) -> Result<Cpus, Error> {
         let (root_dir, reserved_system_cpus) = (dir.path().to_owned(), reserved.to_owned());
         let options = Options { root_dir, cpu_manager_policy, reserved_system_cpus, ..Options::default() };
         Cpus::load(&options, Topology(vec![(0..6).map(|cpu| [cpu].into()).collect()]))
@@ -202,7 +213,7 @@ mod tests {
         assert_eq!(of("a", &["init", "one", "two", "part"]), ["1-2", "1", "2-3", "0,4-5"]);
         assert_eq!(of("burstable", &["one"]), ["0,4-5"]);
         let large = pod(&[], &[container("three", "3")]);
-        assert!(cpus.admit("b", &large).unwrap_err().ends_with("requested=3, available=2"));
+        assert!(cpus.admit("b", &large).unwrap_err().to_string().ends_with("requested=3, available=2"));
         assert_eq!(load(&dir, Policy::None, "").unwrap().of_container("a", "one"), "");
         cpus.release("a");
         cpus.admit("b", &large).unwrap();
@@ -212,8 +223,8 @@ mod tests {
     #[test]
     fn the_static_policy_needs_reserved_cpus_and_keeps_exclusive_ones_as_they_are() {
         let dir = tempfile::tempdir().unwrap();
-        assert!(load(&dir, Policy::Static, "").unwrap_err().contains("needs reservedSystemCPUs"));
-        assert!(load(&dir, Policy::None, "5-6").unwrap_err().contains("not among the CPUs"));
+        assert!(load(&dir, Policy::Static, "").unwrap_err().to_string().contains("needs reservedSystemCPUs"));
+        assert!(load(&dir, Policy::None, "5-6").unwrap_err().to_string().contains("not among the CPUs"));
         let allows = |policy, from, to| {
             let [from, to] = [from, to].map(|cpu| pod(&[], &[container("a", cpu)]));
             load(&dir, policy, "0").unwrap().allows_resize(&from, &to)

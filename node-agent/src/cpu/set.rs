@@ -7,17 +7,17 @@ use crate::limits;
 /// CPUs by their numbers.
 pub type CpuSet = BTreeSet<u32>;
 
-/// Reads a list. An empty one is the empty set.
-pub fn parse(text: &str) -> Result<CpuSet, String> {
+/// Reads a list. An empty one is the empty set, and a malformed one is `None`.
+pub fn parse(text: &str) -> Option<CpuSet> {
     let mut set = CpuSet::new();
     for range in text.split(',').map(str::trim).filter(|range| !range.is_empty()) {
         let (first, last) = range.split_once('-').unwrap_or((range, range));
         match (first.parse::<u32>(), last.parse::<u32>()) {
             (Ok(first), Ok(last)) if first <= last && last < limits::CPUS_MAX => set.extend(first..=last),
-            _ => return Err(format!("{text:?} is no list of CPUs such as 0-3,8")),
+            _ => return None,
         }
     }
-    Ok(set)
+    Some(set)
 }
 
 /// Writes one.
@@ -40,7 +40,7 @@ mod tests {
             assert_eq!(format(&parse(text).unwrap()), written);
         }
         for wrong in ["a", "3-1", "-1", "0-4000000000"] {
-            assert!(parse(wrong).is_err(), "{wrong}");
+            assert!(parse(wrong).is_none(), "{wrong}");
         }
     }
 }

@@ -20,8 +20,7 @@ pub struct Topology(pub Vec<Vec<CpuSet>>);
 impl Topology {
     /// Asks the kernel. Where it does not tell, each CPU is a core and all are one node.
     pub fn read() -> Self {
-        let list =
-            |path: &Path| set::parse(&fs::read_to_string(path).ok()?).ok().filter(|cpus| !cpus.is_empty());
+        let list = |path: &Path| set::parse(&fs::read_to_string(path).ok()?).filter(|cpus| !cpus.is_empty());
         let usable = USABLE.into_iter().find_map(|path| list(Path::new(path))).unwrap_or_default();
         let mut nodes: BTreeMap<Option<String>, Vec<CpuSet>> = BTreeMap::new();
         for cpu in &usable {

@@ -10,6 +10,8 @@ use std::{
 use jiff::SignedDuration;
 use serde::Deserialize;
 
+use super::Error;
+
 /// The versions of requests and responses. They have the same fields, as far as they are used here.
 const API_VERSIONS: [&str; 3] = [
     "credentialprovider.kubelet.k8s.io/v1",
@@ -56,46 +58,43 @@ pub struct Variable {
 }
 
 /// Reads a file in YAML or JSON, whose binaries are in `bin_dir`.
-pub fn read(file: &Path, bin_dir: &Path) -> Result<Vec<Provider>, String> {
-    let bytes = fs::read(file).map_err(|e| e.to_string())?;
+pub(super) fn read(file: &Path, bin_dir: &Path) -> Result<Vec<Provider>, Error> {
+    let bytes = fs::read(file)?;
     // By way of a tree, so that the parser of YAML is compiled for one type only.
-    let tree: serde_json::Value = serde_saphyr::from_slice(&bytes).map_err(|e| e.to_string())?;
-    let Config { kind, mut providers } = serde_json::from_value(tree).map_err(|e| e.to_string())?;
+    let tree: serde_json::Value = serde_saphyr::from_slice(&bytes).map_err(Box::new)?;
+    let Config { kind, mut providers } = serde_json::from_value(tree)?;
     if kind != "CredentialProviderConfig" {
-        return Err("it is not of kind CredentialProviderConfig".into());
+        return Err(Error::Kind);
     }
     for provider in &mut providers {
         provider.program = bin_dir.join(&provider.name);
-        provider.check().map_err(|why| format!("provider {}: {why}", provider.name))?;
+        provider.check().map_err(|why| Error::Provider(provider.name.clone(), Box::new(why)))?;
     }
     Ok(providers)
 }
 
 impl Provider {
     /// How long an answer is kept that says this about it, or nothing.
-    pub fn cache_duration(&self, said: Option<&str>) -> Result<Duration, String> {
+    pub(super) fn cache_duration(&self, said: Option<&str>) -> Result<Duration, Error> {
         let text = said.unwrap_or(&self.default_cache_duration);
         let duration =
             text.parse::<SignedDuration>().ok().and_then(|duration| Duration::try_from(duration).ok());
-        duration.ok_or_else(|| format!("{text:?} is no duration"))
+        duration.ok_or_else(|| Error::Duration(text.to_owned()))
     }
 
-    fn check(&self) -> Result<(), String> {
+    fn check(&self) -> Result<(), Error> {
         let is_program = |file: fs::Metadata| file.is_file() && file.permissions().mode() & 0o111 != 0;
         if self.name.contains('/') || !fs::metadata(&self.program).is_ok_and(is_program) {
-            return Err(format!(
-                "{} is not a binary in the credential provider directory",
-                self.program.display()
-            ));
+            return Err(Error::NoBinary(self.program.clone()));
         }
         if !API_VERSIONS.contains(&self.api_version.as_str()) {
-            return Err(format!("apiVersion {:?} is not supported", self.api_version));
+            return Err(Error::ApiVersion(self.api_version.clone()));
         }
         if self.match_images.is_empty() {
-            return Err("matchImages is empty".into());
+            return Err(Error::NoImages);
         }
         if self.token_attributes.is_some() {
-            return Err("tokenAttributes are not supported".into());
+            return Err(Error::TokenAttributes);
         }
         self.cache_duration(None).map(|_| ())
     }

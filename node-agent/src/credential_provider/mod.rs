@@ -9,8 +9,15 @@
 mod config;
 mod pattern;
 
-use std::{collections::BTreeMap, process::Stdio, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    io,
+    path::PathBuf,
+    process::{ExitStatus, Stdio},
+    sync::Arc,
+};
 
+use client::error::chain;
 use serde::Deserialize;
 use serde_json::json;
 use tokio::{
@@ -23,6 +30,41 @@ use tracing::warn;
 
 use self::config::Provider;
 use crate::{Options, cri::v1::AuthConfig, limits};
+
+/// Why a provider cannot be configured, or returned no credentials.
+#[derive(Debug, thiserror::Error)]
+enum Error {
+    #[error(transparent)]
+    Read(#[from] io::Error),
+    #[error(transparent)]
+    Yaml(#[from] Box<serde_saphyr::Error>),
+    #[error(transparent)]
+    Schema(#[from] serde_json::Error),
+    #[error("it is not of kind CredentialProviderConfig")]
+    Kind,
+    #[error("provider {0}")]
+    Provider(String, #[source] Box<Error>),
+    #[error("{0} is not a binary in the credential provider directory")]
+    NoBinary(PathBuf),
+    #[error("apiVersion {0:?} is not supported")]
+    ApiVersion(String),
+    #[error("matchImages is empty")]
+    NoImages,
+    #[error("tokenAttributes are not supported")]
+    TokenAttributes,
+    #[error("{0:?} is no duration")]
+    Duration(String),
+    #[error("starting it")]
+    Spawn(#[source] io::Error),
+    #[error("waiting for it")]
+    Wait(#[source] io::Error),
+    #[error("it did not answer in time")]
+    Timeout,
+    #[error("{0}: {1}")]
+    Exit(ExitStatus, String),
+    #[error("its answer is no CredentialProviderResponse of {0}")]
+    Response(String),
+}
 
 /// The providers of a node.
 #[derive(Default)]
@@ -58,11 +100,14 @@ struct Credentials {
 
 impl Providers {
     /// Those that the options name.
-    pub fn load(options: &Options) -> Result<Self, String> {
+    pub fn load(options: &Options) -> Result<Self, crate::Error> {
         let Some(file) = &options.image_credential_provider_config else { return Ok(Self::default()) };
         let bin_dir = options.image_credential_provider_bin_dir.as_ref();
-        let bin_dir = bin_dir.ok_or("imageCredentialProviderConfig needs imageCredentialProviderBinDir")?;
-        let providers = config::read(file, bin_dir).map_err(|why| format!("{}: {why}", file.display()))?;
+        let bin_dir = bin_dir.ok_or_else(|| {
+            crate::Error::Options("imageCredentialProviderConfig needs imageCredentialProviderBinDir".into())
+        })?;
+        let providers = config::read(file, bin_dir)
+            .map_err(|why| crate::Error::Options(format!("{}: {}", file.display(), chain(&why))))?;
         Ok(Self(providers.into_iter().map(|provider| (provider, Mutex::default())).collect()))
     }
 
@@ -86,6 +131,7 @@ impl Providers {
                     }));
                 }
                 Err(error) => {
+                    let error = chain(&error);
                     warn!(provider = provider.name, repository, error, "a credential provider failed")
                 }
             }
@@ -94,7 +140,7 @@ impl Providers {
     }
 }
 
-async fn answer(provider: &Provider, cache: &mut Cache, repository: &str) -> Result<Arc<Response>, String> {
+async fn answer(provider: &Provider, cache: &mut Cache, repository: &str) -> Result<Arc<Response>, Error> {
     let key = |kind| match kind {
         CacheKeyType::Image => repository,
         CacheKeyType::Registry => repository.split('/').next().unwrap_or(repository),
@@ -107,7 +153,7 @@ async fn answer(provider: &Provider, cache: &mut Cache, repository: &str) -> Res
     }
     let asked =
         tokio::time::timeout(limits::CREDENTIAL_PROVIDER_TIMEOUT, Box::pin(ask(provider, repository))).await;
-    let response = Arc::new(asked.map_err(|_| "it did not answer in time")??);
+    let response = Arc::new(asked.map_err(|_| Error::Timeout)??);
     let until = Instant::now().checked_add(provider.cache_duration(response.cache_duration.as_deref())?);
     if let Some(until) = until.filter(|_| cache.len() < limits::CREDENTIALS_CACHED_MAX) {
         cache.insert(key(response.cache_key_type).to_owned(), (until, Arc::clone(&response)));
@@ -115,7 +161,7 @@ async fn answer(provider: &Provider, cache: &mut Cache, repository: &str) -> Res
     Ok(response)
 }
 
-async fn ask(provider: &Provider, repository: &str) -> Result<Response, String> {
+async fn ask(provider: &Provider, repository: &str) -> Result<Response, Error> {
     let mut child = Command::new(&provider.program)
         .args(&provider.args)
         .envs(provider.env.iter().map(|variable| (&variable.name, &variable.value)))
@@ -124,7 +170,7 @@ async fn ask(provider: &Provider, repository: &str) -> Result<Response, String> 
         .stderr(Stdio::piped())
         .kill_on_drop(true)
         .spawn()
-        .map_err(|e| format!("starting it: {e}"))?;
+        .map_err(Error::Spawn)?;
     let request =
         json!({"apiVersion": provider.api_version, "kind": "CredentialProviderRequest", "image": repository});
     if let Some(mut input) = child.stdin.take() {
@@ -132,17 +178,15 @@ async fn ask(provider: &Provider, repository: &str) -> Result<Response, String> 
         drop(input.write_all(format!("{request}\n").as_bytes()).await);
     }
     let (output, errors) = tokio::join!(read(child.stdout.take()), read(child.stderr.take()));
-    let status = child.wait().await.map_err(|e| format!("waiting for it: {e}"))?;
+    let status = child.wait().await.map_err(Error::Wait)?;
     if !status.success() {
-        return Err(format!("{status}: {}", String::from_utf8_lossy(&errors).trim()));
+        return Err(Error::Exit(status, String::from_utf8_lossy(&errors).trim().to_owned()));
     }
     // The parser's own words could quote a password.
     let response: Option<Response> = serde_json::from_slice(&output).ok();
     let is_expected =
         |it: &Response| it.kind == "CredentialProviderResponse" && it.api_version == provider.api_version;
-    response
-        .filter(is_expected)
-        .ok_or_else(|| format!("its answer is no CredentialProviderResponse of {}", provider.api_version))
+    response.filter(is_expected).ok_or_else(|| Error::Response(provider.api_version.clone()))
 }
 
 /// What a program prints, up to a bound. An answer that was cut short does not parse.
@@ -163,7 +207,7 @@ mod tests {
     use super::*;
 
     /// A node whose provider is a shell. It notes its requests in a file and answers with `response`.
-    fn load(dir: &tempfile::TempDir, response: &Value, more: &Value) -> Result<Providers, String> {
+    fn load(dir: &tempfile::TempDir, response: &Value, more: &Value) -> Result<Providers, crate::Error> {
         let mut provider = json!({
             "name": "sh", "matchImages": ["*.example.com"], "defaultCacheDuration": "10m",
             "apiVersion": "credentialprovider.kubelet.k8s.io/v1",
@@ -228,7 +272,7 @@ mod tests {
             (json!({"defaultCacheDuration": "long"}), "is no duration"),
             (json!({"tokenAttributes": {"requireServiceAccount": true}}), "are not supported"),
         ] {
-            assert!(load(&dir, &good, &more).err().unwrap().contains(why), "{more}");
+            assert!(load(&dir, &good, &more).err().unwrap().to_string().contains(why), "{more}");
         }
     }
 }

@@ -8,7 +8,7 @@ use prost::Message;
 use proto::device_plugin::ContainerAllocateResponse;
 
 use super::{
-    Assignment, Granted, Plugins,
+    Assignment, Error, Granted, Plugins,
     plan::{self, Ids, Pool},
     plugin::Plugin,
 };
@@ -20,10 +20,10 @@ pub async fn give(
     pod: &Pod,
     container: &str,
     config: &mut v1::ContainerConfig,
-) -> Result<(), String> {
+) -> Result<(), Error> {
     for resource in plan::demands(pod).into_keys() {
         let given = give_one(shared, pod, container, &resource).await;
-        if let Some(response) = given.map_err(|why| format!("device plugin of {resource}: {why}"))? {
+        if let Some(response) = given.map_err(|why| Error::Plugin(resource, Box::new(why)))? {
             apply(response, shared.csi.layout(), config);
         }
     }
@@ -35,7 +35,7 @@ async fn give_one(
     pod: &Pod,
     container: &str,
     resource: &str,
-) -> Result<Option<ContainerAllocateResponse>, String> {
+) -> Result<Option<ContainerAllocateResponse>, Error> {
     let (plugins, uid) = (&shared.devices, spec::uid(pod));
     let turn = plugins.choosing.lock(resource.to_owned()).await;
     let mut assignment = match plugins.assigned.get(uid).and_then(|mut has| has.remove(resource)) {
@@ -52,10 +52,8 @@ async fn give_one(
     if assignment.pre_start {
         wait_for(plugins, resource).await?.0.pre_start(&granted.ids).await?;
     }
-    let bytes = STANDARD.decode(granted.response).map_err(|e| format!("damaged checkpoint: {e}"))?;
-    ContainerAllocateResponse::decode(bytes.as_slice())
-        .map(Some)
-        .map_err(|e| format!("damaged checkpoint: {e}"))
+    let bytes = STANDARD.decode(granted.response)?;
+    Ok(Some(ContainerAllocateResponse::decode(bytes.as_slice())?))
 }
 
 /// Chooses the devices of all containers, and asks the plugin for them. What a container had before the machine started again it gets again, if that
@@ -65,7 +63,7 @@ async fn assign(
     pod: &Pod,
     resource: &str,
     earlier: Assignment,
-) -> Result<Assignment, String> {
+) -> Result<Assignment, Error> {
     let (plugin, healthy) = wait_for(&shared.devices, resource).await?;
     let mut pool = Pool::new(&healthy - &shared.devices.taken(resource, spec::uid(pod)));
     let mut assignment = Assignment {
@@ -82,7 +80,7 @@ async fn assign(
             Some(granted) => granted.ids.iter().cloned().collect(),
             None => plugin.preferred(&pool, count).await?,
         };
-        let too_few = plan::unavailable(resource, count, pool.available().len());
+        let too_few = Error::Unavailable(resource.to_owned(), count, pool.available().len());
         let ids = pool.take(role, count, &preferred).ok_or(too_few)?;
         let response = STANDARD.encode(plugin.allocate(&ids).await?.encode_to_vec());
         assignment.containers.insert(container.name.clone(), Granted { ids, response });
@@ -91,7 +89,7 @@ async fn assign(
 }
 
 /// The plugin of a resource, and its healthy devices. Plugins start with the node, too.
-async fn wait_for(plugins: &Plugins, resource: &str) -> Result<(Plugin, Ids), String> {
+async fn wait_for(plugins: &Plugins, resource: &str) -> Result<(Plugin, Ids), Error> {
     let present = || {
         let known = plugins.resources.borrow().get(resource).cloned()?;
         Some((known.plugin?, known.healthy))
@@ -104,7 +102,7 @@ async fn wait_for(plugins: &Plugins, resource: &str) -> Result<(Plugin, Ids), St
     };
     // Whether it came or the time is over shows now.
     drop(tokio::time::timeout(limits::DRIVER_WAIT, comes).await);
-    present().ok_or_else(|| "it is not registered".to_owned())
+    present().ok_or(Error::NotRegistered)
 }
 
 /// What the container says itself, and what an earlier plugin said, stays.

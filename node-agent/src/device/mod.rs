@@ -33,7 +33,30 @@ use crate::{
     checkpoint::{self, Checkpoints},
     keyed_mutex::KeyedMutex,
     limits,
+    sys::socket::CallError,
 };
+
+/// Why a pod does not get its devices.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum Error {
+    #[error("device plugin of {0}")]
+    Plugin(String, #[source] Box<Error>),
+    #[error("it is not registered")]
+    NotRegistered,
+    #[error("requested number of devices unavailable for {0}. Requested: {1}, Available: {2}")]
+    Unavailable(String, usize, usize),
+    #[error("Allocate answered for no container")]
+    EmptyResponse,
+    #[error("damaged checkpoint")]
+    Base64(#[from] base64::DecodeError),
+    #[error("damaged checkpoint")]
+    Protobuf(#[from] prost::DecodeError),
+    #[error(transparent)]
+    Call(#[from] CallError),
+    #[error(transparent)]
+    Checkpoint(#[from] checkpoint::Error),
+}
 
 /// The device plugins of this node, and who has their devices.
 pub struct Plugins {
@@ -123,7 +146,7 @@ impl Plugins {
     }
 
     /// Promises a new pod its devices, if so many are left. Extended resources that no plugin offers are only the scheduler's to count.
-    pub fn admit(&self, uid: &str, pod: &Pod) -> Result<(), String> {
+    pub fn admit(&self, uid: &str, pod: &Pod) -> Result<(), Error> {
         let mut promised = self.promised.lock();
         let demands = plan::demands(pod);
         for (name, requested) in &demands {
@@ -135,7 +158,7 @@ impl Plugins {
             let awaited: usize = waiting.filter_map(|(_, demands)| demands.get(name)).sum();
             let available = usable.difference(&self.taken(name, uid)).count().saturating_sub(awaited);
             if available < *requested {
-                return Err(plan::unavailable(name, *requested, available));
+                return Err(Error::Unavailable(name.clone(), *requested, available));
             }
         }
         promised.insert(uid.to_owned(), demands);

@@ -35,13 +35,6 @@ pub fn demands(pod: &Pod) -> BTreeMap<String, usize> {
     names.filter_map(demand).collect()
 }
 
-/// Why a pod does not get its devices, in upstream's words.
-pub fn unavailable(resource: &str, requested: usize, available: usize) -> String {
-    format!(
-        "requested number of devices unavailable for {resource}. Requested: {requested}, Available: {available}"
-    )
-}
-
 /// The devices that the containers of one pod choose from, in the order in which they start.
 #[derive(Debug, Default)]
 pub struct Pool {

@@ -10,6 +10,7 @@ use std::{
     sync::Arc,
 };
 
+use client::error::chain;
 use futures::future::BoxFuture;
 use proto::device_plugin::{
     self as v1,
@@ -19,10 +20,17 @@ use tokio::sync::mpsc;
 use tokio_stream::{StreamExt, StreamMap};
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
+use tower::BoxError;
 use tracing::{info, warn};
 
 use super::{Plugins, Resource, plan::Ids, plugin::Plugin};
-use crate::{checkpoint, limits, resources, shared::Shared, sys::socket};
+use crate::{
+    checkpoint, limits,
+    plugin_watcher::Error,
+    resources,
+    shared::Shared,
+    sys::socket::{self, CallError},
+};
 
 /// The only version of the protocol.
 const VERSION: &str = "v1beta1";
@@ -39,19 +47,19 @@ pub async fn register(
     resource: &str,
     versions: &[String],
     socket: &Path,
-) -> Result<(), String> {
+) -> Result<(), Error> {
     if !versions.iter().any(|version| version == VERSION) {
-        return Err(format!("requested API versions {versions:?} are not supported, only {VERSION:?} is"));
+        return Err(Error::DeviceVersions(versions.to_vec(), VERSION));
     }
     if !resources::is_extended(resource) {
-        return Err(format!("the ResourceName {resource:?} is invalid"));
+        return Err(Error::ResourceName(resource.to_owned()));
     }
     let known = plugins.counts();
     if known.len() >= limits::PLUGINS_MAX && !known.contains_key(resource) {
-        return Err(format!("the node has {} resources of device plugins already", known.len()));
+        return Err(Error::TooManyResources(known.len()));
     }
     let plugin = Plugin::connect(resource, socket).await?;
-    plugins.arrivals.send(plugin).await.map_err(|_| "the node agent is ending".to_owned())
+    plugins.arrivals.send(plugin).await.map_err(|_| Error::ShuttingDown)
 }
 
 async fn serve(shared: &Arc<Shared>) {
@@ -68,9 +76,9 @@ async fn serve(shared: &Arc<Shared>) {
         Ok(incoming) => {
             let service = RegistrationServer::new(Service { shared: Arc::clone(shared), dir });
             let server = tonic::transport::Server::builder().add_service(service);
-            server.serve_with_incoming(incoming).await.map_err(|e| e.to_string())
+            server.serve_with_incoming(incoming).await.map_err(BoxError::from)
         }
-        Err(error) => Err(error.to_string()),
+        Err(error) => Err(error.into()),
     };
     warn!(error = served.err(), "device plugins cannot register on this node");
 }
@@ -92,6 +100,7 @@ impl Registration for Service {
         match register(&self.shared.devices, &resource_name, &[version], &self.dir.join(endpoint)).await {
             Ok(()) => Ok(Response::new(v1::Empty {})),
             Err(error) => {
+                let error = chain(&error);
                 warn!(resource = resource_name, error, "a device plugin could not be registered");
                 Err(Status::unknown(error))
             }
@@ -121,14 +130,14 @@ async fn follow(plugins: &Plugins, plugin: Plugin) {
     let resource = plugin.resource.clone();
     info!(resource, "a device plugin has registered");
     let ended = listen(plugins, plugin).await;
-    warn!(resource, error = ended.err(), "a device plugin is gone");
+    warn!(resource, error = ended.err().map(|error| chain(&error)), "a device plugin is gone");
     change(plugins, &resource, |known| (known.plugin, known.healthy) = (None, Ids::new()));
     expire(plugins, resource).await;
 }
 
-async fn listen(plugins: &Plugins, plugin: Plugin) -> Result<(), String> {
+async fn listen(plugins: &Plugins, plugin: Plugin) -> Result<(), CallError> {
     let mut lists = plugin.list_and_watch().await?;
-    while let Some(list) = lists.message().await.map_err(|status| status.message().to_owned())? {
+    while let Some(list) = lists.message().await.map_err(|status| CallError("ListAndWatch", status))? {
         let healthy =
             list.devices.iter().filter(|device| device.health == "Healthy").map(|d| d.id.clone()).collect();
         let all = list.devices.into_iter().map(|device| device.id).collect();

@@ -8,6 +8,7 @@ use k8s_openapi::api::{
 };
 use serde::{Deserialize, Serialize};
 
+use super::Error;
 use crate::spec;
 
 /// What is written down of a claim: enough to unprepare it without the API.
@@ -49,17 +50,17 @@ pub struct Used<'a> {
 
 impl Claim {
     /// A claim that is not prepared yet, if the scheduler has given it to this pod. Whoever names a node in a pod does not get round that.
-    pub fn of(object: &ResourceClaim, pod: &Pod) -> Result<Self, String> {
+    pub fn of(object: &ResourceClaim, pod: &Pod) -> Result<Self, Error> {
         let name = object.metadata.name.clone().unwrap_or_default();
         let uid = object.metadata.uid.clone().unwrap_or_default();
         let status = object.status.as_ref();
         let mut consumers = status.into_iter().flat_map(|status| status.reserved_for.iter().flatten());
         if !consumers.any(|consumer| consumer.uid == spec::uid(pod)) {
-            let (pod, pod_uid) = (spec::name(pod), spec::uid(pod));
-            return Err(format!("pod {pod} ({pod_uid}) is not allowed to use ResourceClaim {name} ({uid})"));
+            let (pod, pod_uid) = (spec::name(pod).to_owned(), spec::uid(pod).to_owned());
+            return Err(Error::NotReserved { pod, pod_uid, name, uid });
         }
         let allocation = status.and_then(|status| status.allocation.as_ref());
-        let allocation = allocation.ok_or_else(|| format!("ResourceClaim {name}: not allocated"))?;
+        let allocation = allocation.ok_or_else(|| Error::NotAllocated(name.clone()))?;
         let results = allocation.devices.iter().flat_map(|devices| devices.results.iter().flatten());
         let drivers = results.map(|result| (result.driver.clone(), None)).collect();
         Ok(Self { namespace: spec::namespace(pod).to_owned(), name, uid, drivers })
@@ -67,28 +68,28 @@ impl Claim {
 }
 
 /// The names of all ResourceClaims of a pod, also of that which the scheduler made for its extended resources.
-pub fn names(pod: &Pod) -> Result<Vec<&str>, String> {
+pub fn names(pod: &Pod) -> Result<Vec<&str>, Error> {
     let own = spec::of(pod).resource_claims.iter().flatten().filter_map(|entry| name(pod, entry).transpose());
     let extended = spec::status(pod).extended_resource_claim_status.iter();
     own.chain(extended.map(|status| Ok(status.resource_claim_name.as_str()))).collect()
 }
 
 /// The ResourceClaim behind an entry of the pod. One from a template may turn out to be needless, and then there is none.
-fn name<'a>(pod: &'a Pod, entry: &'a PodResourceClaim) -> Result<Option<&'a str>, String> {
+fn name<'a>(pod: &'a Pod, entry: &'a PodResourceClaim) -> Result<Option<&'a str>, Error> {
     if let Some(name) = &entry.resource_claim_name {
         return Ok(Some(name));
     }
     let made =
         spec::status(pod).resource_claim_statuses.iter().flatten().find(|made| made.name == entry.name);
-    let made = made.ok_or_else(|| format!("the ResourceClaim for {:?} is not created yet", entry.name))?;
+    let made = made.ok_or_else(|| Error::NotCreated(entry.name.clone()))?;
     Ok(made.resource_claim_name.as_deref())
 }
 
 /// The devices of a container among those that are prepared for its pod.
-pub fn devices<'a>(pod: &Pod, container: &Container, claims: &'a [Claim]) -> Result<Vec<Used<'a>>, String> {
+pub fn devices<'a>(pod: &Pod, container: &Container, claims: &'a [Claim]) -> Result<Vec<Used<'a>>, Error> {
     let mut used: Vec<Used<'a>> = Vec::new();
     for (name, request) in requests(pod, container)? {
-        let unprepared = || format!("ResourceClaim {name} is not prepared");
+        let unprepared = || Error::NotPrepared(name.to_owned());
         let claim = claims.iter().rfind(|claim| claim.name == name).ok_or_else(unprepared)?;
         for (driver, devices) in &claim.drivers {
             for device in devices.as_ref().ok_or_else(unprepared)? {
@@ -107,11 +108,11 @@ pub fn devices<'a>(pod: &Pod, container: &Container, claims: &'a [Claim]) -> Res
 }
 
 /// The ResourceClaims that a container names, each with the request if it wants only one.
-fn requests<'a>(pod: &'a Pod, container: &'a Container) -> Result<Vec<(&'a str, Option<&'a str>)>, String> {
+fn requests<'a>(pod: &'a Pod, container: &'a Container) -> Result<Vec<(&'a str, Option<&'a str>)>, Error> {
     let mut all = Vec::new();
     for wish in container.resources.iter().flat_map(|resources| resources.claims.iter().flatten()) {
         let entry = spec::of(pod).resource_claims.iter().flatten().find(|entry| entry.name == wish.name);
-        let entry = entry.ok_or_else(|| format!("the pod has no resource claim {:?}", wish.name))?;
+        let entry = entry.ok_or_else(|| Error::UnknownClaim(wish.name.clone()))?;
         let request = wish.request.as_deref().filter(|request| !request.is_empty());
         all.extend(name(pod, entry)?.map(|name| (name, request)));
     }
@@ -183,10 +184,10 @@ mod tests {
         assert_eq!(found(&pod, 1), "ac");
         assert_eq!(names(&pod).unwrap(), ["p-own", "p-extended"]);
         assert_eq!(
-            devices(&pod, &spec::regular(&pod)[0], &[]).unwrap_err(),
+            devices(&pod, &spec::regular(&pod)[0], &[]).unwrap_err().to_string(),
             "ResourceClaim p-own is not prepared"
         );
-        assert!(names(&Pod { status: None, ..pod }).unwrap_err().contains("not created yet"));
+        assert!(names(&Pod { status: None, ..pod }).unwrap_err().to_string().contains("not created yet"));
     }
 
     #[test]
@@ -200,9 +201,9 @@ mod tests {
             json!({"devices": {"results": [{"driver": "d", "pool": "p", "device": "a", "request": "r"}]}});
         assert_eq!(of("u", allocated.clone()).unwrap().drivers, [("d".to_owned(), None)].into());
         assert_eq!(
-            of("other", allocated).unwrap_err(),
+            of("other", allocated).unwrap_err().to_string(),
             "pod p (u) is not allowed to use ResourceClaim c (1)"
         );
-        assert_eq!(of("u", json!(null)).unwrap_err(), "ResourceClaim c: not allocated");
+        assert_eq!(of("u", json!(null)).unwrap_err().to_string(), "ResourceClaim c: not allocated");
     }
 }

@@ -26,7 +26,41 @@ use tokio::sync::watch;
 use tonic::transport::Channel;
 
 use self::claim::Claim;
-use crate::{Options, checkpoint::Checkpoints, keyed_mutex::KeyedMutex, limits};
+use crate::{
+    Options,
+    checkpoint::{self, Checkpoints},
+    keyed_mutex::KeyedMutex,
+    limits,
+    sys::socket::CallError,
+};
+
+/// Why the ResourceClaims of a pod cannot be prepared, used or unprepared.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum Error {
+    #[error("the pod has no resource claim {0:?}")]
+    UnknownClaim(String),
+    #[error("the ResourceClaim for {0:?} is not created yet")]
+    NotCreated(String),
+    #[error("fetch ResourceClaim {0}")]
+    Fetch(String, #[source] client::Error),
+    #[error("pod {pod} ({pod_uid}) is not allowed to use ResourceClaim {name} ({uid})")]
+    NotReserved { pod: String, pod_uid: String, name: String, uid: String },
+    #[error("ResourceClaim {0}: not allocated")]
+    NotAllocated(String),
+    #[error("ResourceClaim {0} is not prepared")]
+    NotPrepared(String),
+    #[error("DRA driver {0} is not registered")]
+    NotRegistered(String),
+    #[error("{0} skipped ResourceClaim {1}")]
+    Skipped(&'static str, String),
+    #[error("{0} failed for ResourceClaim {1}: {2}")]
+    Refused(&'static str, String, String),
+    #[error(transparent)]
+    Call(#[from] CallError),
+    #[error(transparent)]
+    Checkpoint(#[from] checkpoint::Error),
+}
 
 /// The DRA drivers of this node, and the claims that they were asked for.
 pub struct Drivers {
@@ -73,11 +107,11 @@ impl Drivers {
     }
 
     /// A driver that has registered, or does so soon: drivers start with the node, too.
-    async fn wait_for(&self, name: &str) -> Result<DraPluginClient<Channel>, String> {
+    async fn wait_for(&self, name: &str) -> Result<DraPluginClient<Channel>, Error> {
         let mut registered = self.registered.subscribe();
         let is_there = registered.wait_for(|all| all.iter().any(|driver| driver.name == name));
         // Whether it came or the time is over shows now.
         drop(tokio::time::timeout(limits::DRIVER_WAIT, is_there).await);
-        self.find(name).ok_or_else(|| format!("DRA driver {name} is not registered"))
+        self.find(name).ok_or_else(|| Error::NotRegistered(name.to_owned()))
     }
 }

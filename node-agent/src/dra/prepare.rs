@@ -4,18 +4,17 @@ use k8s_openapi::api::{core::v1::Pod, resource::v1::ResourceClaim};
 use proto::dra as v1;
 
 use super::{
-    Drivers,
+    Drivers, Error,
     claim::{self, Claim, Device},
 };
-use crate::{limits::DRA_TIMEOUT, shared::Shared, spec, sys::socket::ask};
+use crate::{checkpoint, limits::DRA_TIMEOUT, shared::Shared, spec, sys::socket::ask};
 
 /// Prepares all claims of a pod. It is done for each sandbox: what a driver prepared is lost when the machine starts again.
-pub async fn prepare(shared: &Shared, pod: &Pod) -> Result<(), String> {
+pub async fn prepare(shared: &Shared, pod: &Pod) -> Result<(), Error> {
     let (drivers, uid) = (&shared.dra, spec::uid(pod));
     for name in claim::names(pod)? {
         let object = shared.client.get::<ResourceClaim>(spec::namespace(pod), name).await;
-        let object =
-            object.map_err(|e| format!("fetch ResourceClaim {name}: {}", client::error::chain(&e)))?;
+        let object = object.map_err(|e| Error::Fetch(name.to_owned(), e))?;
         let mut claim = Claim::of(&object, pod)?;
         let mut clients = Vec::new();
         // First, so that a pod whose driver never came can be deleted without it.
@@ -28,13 +27,9 @@ pub async fn prepare(shared: &Shared, pod: &Pod) -> Result<(), String> {
             let call =
                 client.node_prepare_resources(v1::NodePrepareResourcesRequest { claims: named(&claim) });
             let answer = ask("NodePrepareResources", DRA_TIMEOUT, call).await?.claims.remove(&claim.uid);
-            let answer =
-                answer.ok_or_else(|| format!("NodePrepareResources skipped ResourceClaim {name}"))?;
+            let answer = answer.ok_or_else(|| Error::Skipped("NodePrepareResources", name.to_owned()))?;
             if !answer.error.is_empty() {
-                return Err(format!(
-                    "NodePrepareResources failed for ResourceClaim {name}: {}",
-                    answer.error
-                ));
+                return Err(Error::Refused("NodePrepareResources", name.to_owned(), answer.error));
             }
             claim.drivers.insert(driver, Some(answer.devices.into_iter().map(device).collect()));
         }
@@ -44,7 +39,7 @@ pub async fn prepare(shared: &Shared, pod: &Pod) -> Result<(), String> {
 }
 
 /// Unprepares the claims of a pod that runs no more, except those that other pods still use.
-pub async fn unprepare(drivers: &Drivers, uid: &str) -> Result<(), String> {
+pub async fn unprepare(drivers: &Drivers, uid: &str) -> Result<(), Error> {
     for claim in drivers.claims(uid) {
         let _turn = drivers.calling.lock(claim.uid.clone()).await;
         let is_shared = drivers.claims.with_all(|pods| {
@@ -62,20 +57,18 @@ pub async fn unprepare(drivers: &Drivers, uid: &str) -> Result<(), String> {
     Ok(())
 }
 
-async fn unprepare_at(drivers: &Drivers, driver: &str, claim: &Claim) -> Result<(), String> {
+async fn unprepare_at(drivers: &Drivers, driver: &str, claim: &Claim) -> Result<(), Error> {
     let mut client = drivers.wait_for(driver).await?;
     let call = client.node_unprepare_resources(v1::NodeUnprepareResourcesRequest { claims: named(claim) });
-    let name = &claim.name;
+    let name = claim.name.clone();
     match ask("NodeUnprepareResources", DRA_TIMEOUT, call).await?.claims.remove(&claim.uid) {
         Some(answer) if answer.error.is_empty() => Ok(()),
-        Some(answer) => {
-            Err(format!("NodeUnprepareResources failed for ResourceClaim {name}: {}", answer.error))
-        }
-        None => Err(format!("NodeUnprepareResources skipped ResourceClaim {name}")),
+        Some(answer) => Err(Error::Refused("NodeUnprepareResources", name, answer.error)),
+        None => Err(Error::Skipped("NodeUnprepareResources", name)),
     }
 }
 
-fn note(drivers: &Drivers, uid: &str, claim: &Claim) -> Result<(), String> {
+fn note(drivers: &Drivers, uid: &str, claim: &Claim) -> Result<(), checkpoint::Error> {
     drivers.claims.update(uid, |claims| {
         claims.retain(|known| known.uid != claim.uid);
         claims.push(claim.clone());

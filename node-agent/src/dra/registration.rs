@@ -9,7 +9,7 @@ use proto::dra::dra_plugin_client::DraPluginClient;
 use tracing::{info, warn};
 
 use super::{Drivers, Registered};
-use crate::{limits, shared::Shared, sys::socket};
+use crate::{limits, plugin_watcher::Error, shared::Shared, sys::socket};
 
 /// What drivers name among their versions if they speak ours.
 const SERVICE: &str = "v1.DRAPlugin";
@@ -21,11 +21,9 @@ pub fn register(
     services: &[String],
     endpoint: &Path,
     socket: &Path,
-) -> Result<(), String> {
+) -> Result<(), Error> {
     if !services.iter().any(|service| service == SERVICE) {
-        return Err(format!(
-            "DRA driver {name}: none of the services {services:?} is supported, only {SERVICE} is"
-        ));
+        return Err(Error::DraServices(name.to_owned(), services.to_vec(), SERVICE));
     }
     let client = DraPluginClient::new(socket::channel(endpoint));
     drivers.registered.send_modify(|all| {

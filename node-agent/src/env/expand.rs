@@ -1,6 +1,6 @@
 //! `$(NAME)` in commands, arguments and variables.
 
-use crate::budget::Budget;
+use crate::budget::{Budget, Exceeded};
 
 /// Replaces `$(NAME)` by what `lookup` knows; unknown names stay as they are, and `$$` is a `$` that does not
 /// begin a reference. What is put in is taken from the budget.
@@ -8,7 +8,7 @@ pub fn expand<'v>(
     text: &str,
     lookup: impl Fn(&str) -> Option<&'v str>,
     budget: &Budget,
-) -> Result<String, String> {
+) -> Result<String, Exceeded> {
     // Nothing after the last parenthesis can be a reference, and searching it again and again would be quadratic.
     let unclosed = text.len() - text.rfind(')').map_or(0, |at| at + 1);
     let mut out = String::with_capacity(text.len());

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use api::quantity::Quantity;
 use k8s_openapi::api::core::v1::{Container, ResourceFieldSelector};
 
-use super::Facts;
+use super::{Error, Facts};
 use crate::{resources, spec};
 
 /// What the node can give to pods; shown as the limit of containers that have none.
@@ -20,14 +20,14 @@ pub struct Allocatable {
 }
 
 /// The value of a field path such as `metadata.labels['app']`.
-pub fn of_pod(facts: &Facts<'_>, path: &str) -> Result<String, String> {
+pub fn of_pod(facts: &Facts<'_>, path: &str) -> Result<String, Error> {
     let pod = facts.pod;
     let first = |ips: &[String]| ips.first().cloned().unwrap_or_default();
     if let Some((map, key)) = subscript(path) {
         let entries = match map {
             "metadata.labels" => spec::labels(&pod.metadata),
             "metadata.annotations" => spec::annotations(&pod.metadata),
-            _ => return Err(format!("unsupported fieldPath: {path}")),
+            _ => return Err(Error::FieldPath(path.to_owned())),
         };
         return Ok(entries.get(key).cloned().unwrap_or_default());
     }
@@ -43,7 +43,7 @@ pub fn of_pod(facts: &Facts<'_>, path: &str) -> Result<String, String> {
         "status.hostIPs" => Ok(facts.host_ips.join(",")),
         "status.podIP" => Ok(first(facts.pod_ips)),
         "status.podIPs" => Ok(facts.pod_ips.join(",")),
-        _ => Err(format!("unsupported fieldPath: {path}")),
+        _ => Err(Error::FieldPath(path.to_owned())),
     }
 }
 
@@ -63,29 +63,26 @@ pub fn of_resources(
     facts: &Facts<'_>,
     container: &Container,
     selector: &ResourceFieldSelector,
-) -> Result<String, String> {
+) -> Result<String, Error> {
     let other = selector.container_name.as_deref().filter(|name| !name.is_empty());
     let found = other
-        .map(|name| spec::container(facts.pod, name).ok_or_else(|| format!("container {name} not found")));
+        .map(|name| spec::container(facts.pod, name).ok_or_else(|| Error::UnknownContainer(name.to_owned())));
     let found = found.transpose()?;
     let container = found.as_ref().map_or(container, |(_, other)| other);
     let divisor = match selector.divisor.as_ref().map(|q| q.0.as_str()) {
         None | Some("" | "0") => Quantity::from_units(1),
-        Some(text) => text.parse().map_err(|_| format!("invalid divisor {text:?}"))?,
+        Some(text) => text.parse().map_err(|_| Error::Divisor(text.to_owned()))?,
     };
-    let (kind, resource) = selector
-        .resource
-        .split_once('.')
-        .ok_or_else(|| format!("unsupported resource: {}", selector.resource))?;
+    let unsupported = || Error::Resource(selector.resource.clone());
+    let (kind, resource) = selector.resource.split_once('.').ok_or_else(unsupported)?;
     let value = match kind {
         "limits" => resources::limit(facts.pod, container, resource),
         "requests" => Some(spec::request(container, resource).unwrap_or(Quantity::from_units(0))),
-        _ => return Err(format!("unsupported resource: {}", selector.resource)),
+        _ => return Err(unsupported()),
     };
     let value = match value {
         Some(value) => value,
-        None => whole_node(facts.allocatable, resource)
-            .ok_or_else(|| format!("unsupported resource: {}", selector.resource))?,
+        None => whole_node(facts.allocatable, resource).ok_or_else(unsupported)?,
     };
     let (value, divisor) =
         if resource == "cpu" { (value.millis(), divisor.millis()) } else { (value.units(), divisor.units()) };

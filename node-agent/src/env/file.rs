@@ -12,6 +12,7 @@ use std::{
 use k8s_openapi::api::core::v1::{FileKeySelector, Pod, Volume};
 use rustix::fs::{FileType, Mode, OFlags, ResolveFlags, fstat, open, openat2};
 
+use super::Error;
 use crate::{limits, spec};
 
 /// Gives the text of the file at a path in a volume.
@@ -19,35 +20,38 @@ pub type Read<'a> = &'a dyn Fn(&Volume, &str) -> io::Result<String>;
 
 const BLANKS: [char; 2] = [' ', '\t'];
 
+/// The number of an invalid line, and the rule that it breaks.
+#[derive(Debug, thiserror::Error)]
+#[error("line {0}: {1}")]
+pub struct SyntaxError(usize, &'static str);
+
 /// The value that a selector names; `None` if it is optional and missing. An empty value counts as missing, as upstream has it.
-pub(super) fn value(pod: &Pod, selector: &FileKeySelector, read: Read<'_>) -> Result<Option<String>, String> {
+pub(super) fn value(pod: &Pod, selector: &FileKeySelector, read: Read<'_>) -> Result<Option<String>, Error> {
     let FileKeySelector { key, path, volume_name, optional } = selector;
     let is_optional = optional.unwrap_or(false);
     // Static pods have passed no validation.
     let volume =
         spec::of(pod).volumes.iter().flatten().find(|v| v.name == *volume_name && v.empty_dir.is_some());
-    let volume =
-        volume.ok_or_else(|| format!("fileKeyRef names {volume_name:?}, which is no emptyDir of the pod"))?;
+    let volume = volume.ok_or_else(|| Error::NoEmptyDir(volume_name.clone()))?;
     let text = match read(volume, path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound && is_optional => return Ok(None),
-        outcome => outcome.map_err(|error| format!("couldn't read env file {path:?}: {error}"))?,
+        outcome => outcome.map_err(|error| Error::ReadFile(path.clone(), error))?,
     };
-    match find(&text, key).map_err(|why| format!("couldn't parse env file {path:?}: {why}"))? {
+    match find(&text, key).map_err(|why| Error::ParseFile(path.clone(), why))? {
         "" if is_optional => Ok(None),
-        "" => Err(format!("environment variable key {key:?} not found in file {path:?}")),
+        "" => Err(Error::KeyNotInFile(key.clone(), path.clone())),
         value => Ok(Some(value.to_owned())),
     }
 }
 
 /// The first value of a key; empty if there is none. Errors quote nothing of the file, because they become events.
-fn find<'a>(text: &'a str, key: &str) -> Result<&'a str, String> {
+fn find<'a>(text: &'a str, key: &str) -> Result<&'a str, SyntaxError> {
     let split_line = |text: &'a str| text.split_once('\n').unwrap_or((text, ""));
     let is_blank = |line: &str| line.trim().is_empty() || line.trim_start().starts_with('#');
     let mut rest = text;
     while !rest.is_empty() {
         let here = rest.trim_start_matches(BLANKS);
-        let fault =
-            |why: &str| format!("line {}: {why}", text[..text.len() - here.len()].matches('\n').count() + 1);
+        let fault = |rule| SyntaxError(text[..text.len() - here.len()].matches('\n').count() + 1, rule);
         let (line, next) = split_line(here);
         rest = next;
         if is_blank(line) {
@@ -119,7 +123,11 @@ mod tests {
             ("K='x' y", Err("line 1: only a comment may follow the value")),
             ("words\nK='x'", Err("line 1: there is no '='")),
         ] {
-            assert_eq!(find(text, "K"), expected.map_err(str::to_owned), "{text:?}");
+            assert_eq!(
+                find(text, "K").map_err(|e| e.to_string()),
+                expected.map_err(str::to_owned),
+                "{text:?}"
+            );
         }
     }
 

@@ -8,18 +8,53 @@ pub mod field;
 pub mod file;
 pub mod services;
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, io};
 
 use k8s_openapi::api::core::v1::{ConfigMap, Container, EnvVarSource, Pod, Secret, Volume};
 
-use crate::{budget::Budget, limits};
+use crate::{
+    budget::{Budget, Exceeded},
+    limits,
+};
+
+/// Why a value that a pod refers to cannot be resolved.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum Error {
+    #[error("failed to sync configmap or secret cache: timed out waiting for the condition")]
+    NotSynced,
+    #[error("{:?} is not among the at most {} ConfigMaps and Secrets of the pod", .0, limits::POD_REFERENCES_MAX)]
+    TooManyReferences(String),
+    #[error("{0} {1:?} not found")]
+    NotFound(&'static str, String),
+    #[error("couldn't find key {key} in {kind} {namespace}/{name}")]
+    KeyNotFound { key: String, kind: &'static str, namespace: String, name: String },
+    #[error("unsupported fieldPath: {0}")]
+    FieldPath(String),
+    #[error("unsupported resource: {0}")]
+    Resource(String),
+    #[error("invalid divisor {0:?}")]
+    Divisor(String),
+    #[error("container {0} not found")]
+    UnknownContainer(String),
+    #[error("fileKeyRef names {0:?}, which is no emptyDir of the pod")]
+    NoEmptyDir(String),
+    #[error("couldn't read env file {0:?}")]
+    ReadFile(String, #[source] io::Error),
+    #[error("couldn't parse env file {0:?}")]
+    ParseFile(String, #[source] file::SyntaxError),
+    #[error("environment variable key {0:?} not found in file {1:?}")]
+    KeyNotInFile(String, String),
+    #[error(transparent)]
+    Budget(#[from] Exceeded),
+}
 
 /// What variables can refer to.
 pub trait Sources {
     /// A ConfigMap of the pod's namespace; an error if it cannot be known now.
-    fn config_map(&self, name: &str) -> Result<Option<std::sync::Arc<ConfigMap>>, String>;
+    fn config_map(&self, name: &str) -> Result<Option<std::sync::Arc<ConfigMap>>, Error>;
     /// A Secret of the pod's namespace; an error if it cannot be known now.
-    fn secret(&self, name: &str) -> Result<Option<std::sync::Arc<Secret>>, String>;
+    fn secret(&self, name: &str) -> Result<Option<std::sync::Arc<Secret>>, Error>;
 }
 
 /// Facts a variable can show.
@@ -42,7 +77,7 @@ pub fn of(
     services: BTreeMap<String, String>,
     sources: &dyn Sources,
     read: file::Read<'_>,
-) -> Result<Vec<(String, String)>, String> {
+) -> Result<Vec<(String, String)>, Error> {
     let mut known: BTreeMap<String, String> = BTreeMap::new();
     let mut ordered: Vec<String> = Vec::new();
     let budget = Budget::of_container("the environment variables", facts.pod);
@@ -50,7 +85,7 @@ pub fn of(
     let files = Budget::new("reading the files of environment variables", limits::POD_ENV_BYTES_MAX);
     let read = |volume: &Volume, path: &str| {
         let text = read(volume, path)?;
-        files.spend(text.len()).map(|()| text).map_err(std::io::Error::other)
+        files.spend(text.len()).map(|()| text).map_err(io::Error::other)
     };
     for (name, value) in from_whole_objects(container, sources, &budget)? {
         set(&mut known, &mut ordered, name, value);
@@ -101,7 +136,7 @@ fn from_whole_objects(
     container: &Container,
     sources: &dyn Sources,
     budget: &Budget,
-) -> Result<Vec<(String, String)>, String> {
+) -> Result<Vec<(String, String)>, Error> {
     let mut found = Vec::new();
     for source in container.env_from.iter().flatten() {
         let prefix = source.prefix.as_deref().unwrap_or("");
@@ -130,7 +165,7 @@ fn from_source(
     container: &Container,
     source: &EnvVarSource,
     sources: &dyn Sources,
-) -> Result<Option<String>, String> {
+) -> Result<Option<String>, Error> {
     if let Some(field) = &source.field_ref {
         return field::of_pod(facts, &field.field_path).map(Some);
     }
@@ -153,9 +188,14 @@ fn from_source(
     Ok(Some(String::new()))
 }
 
-fn present<T>(found: Option<T>, optional: Option<bool>, what: &str, name: &str) -> Result<Option<T>, String> {
+pub(crate) fn present<T>(
+    found: Option<T>,
+    optional: Option<bool>,
+    what: &'static str,
+    name: &str,
+) -> Result<Option<T>, Error> {
     if found.is_none() && !optional.unwrap_or(false) {
-        return Err(format!("{what} {name:?} not found"));
+        return Err(Error::NotFound(what, name.to_owned()));
     }
     Ok(found)
 }
@@ -164,13 +204,13 @@ fn key(
     value: Option<String>,
     optional: Option<bool>,
     key: &str,
-    kind: &str,
+    kind: &'static str,
     facts: &Facts<'_>,
     name: &str,
-) -> Result<Option<String>, String> {
+) -> Result<Option<String>, Error> {
     if value.is_none() && !optional.unwrap_or(false) {
-        let namespace = crate::spec::namespace(facts.pod);
-        return Err(format!("couldn't find key {key} in {kind} {namespace}/{name}"));
+        let namespace = crate::spec::namespace(facts.pod).to_owned();
+        return Err(Error::KeyNotFound { key: key.to_owned(), kind, namespace, name: name.to_owned() });
     }
     Ok(value)
 }

@@ -1,20 +1,21 @@
 use std::{collections::BTreeMap, sync::Arc};
 
+use client::error::chain;
 use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret};
 use serde_json::{Value, json};
 
-use super::{Facts, Sources, field::Allocatable, of};
+use super::{Error, Facts, Sources, field::Allocatable, of};
 use crate::spec;
 
 struct Fixed;
 
 impl Sources for Fixed {
-    fn config_map(&self, name: &str) -> Result<Option<Arc<ConfigMap>>, String> {
+    fn config_map(&self, name: &str) -> Result<Option<Arc<ConfigMap>>, Error> {
         let data = json!({"metadata": {}, "data": {"COLOUR": "blue", "SIZE": "large"}});
         Ok((name == "settings").then(|| Arc::new(serde_json::from_value(data).unwrap())))
     }
 
-    fn secret(&self, name: &str) -> Result<Option<Arc<Secret>>, String> {
+    fn secret(&self, name: &str) -> Result<Option<Arc<Secret>>, Error> {
         let data = json!({"metadata": {}, "data": {"password": "aHVudGVyMg=="}});
         Ok((name == "login").then(|| Arc::new(serde_json::from_value(data).unwrap())))
     }
@@ -40,7 +41,7 @@ fn resolve(container: Value) -> Result<Vec<(String, String)>, String> {
         _ => Err(std::io::ErrorKind::NotFound.into()),
     };
     let services = BTreeMap::from([("DB_SERVICE_HOST".to_owned(), "10.96.0.7".to_owned())]);
-    of(&facts, &spec::regular(&pod)[0], services, &Fixed, &read)
+    of(&facts, &spec::regular(&pod)[0], services, &Fixed, &read).map_err(|error| chain(&error))
 }
 
 fn value(variables: &[(String, String)], name: &str) -> Option<String> {

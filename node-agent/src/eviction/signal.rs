@@ -6,9 +6,12 @@ use std::{collections::BTreeMap, path::Path};
 
 use api::quantity::Quantity;
 
-use crate::sys::{
-    Pressure,
-    facts::{self, Consumption},
+use crate::{
+    Error,
+    sys::{
+        Pressure,
+        facts::{self, Consumption},
+    },
 };
 
 /// What is observed. In the order in which it is cared for: memory that is gone ends processes at once.
@@ -92,11 +95,14 @@ pub struct Threshold {
 
 impl Threshold {
     /// Reads options such as `memory.available: 100Mi` or `nodefs.available: 10%`; 0 is never too little.
-    pub fn parse(options: &BTreeMap<String, String>) -> Result<Vec<Self>, String> {
+    pub fn parse(options: &BTreeMap<String, String>) -> Result<Vec<Self>, Error> {
         let one = |(name, text): (&String, &String)| {
             let row = SIGNALS.iter().find(|(_, known, _)| known == name);
-            let (signal, _, _) = *row.ok_or_else(|| format!("unsupported eviction signal {name}"))?;
-            let wrong = || format!("eviction threshold {name} {text:?} is no amount and no percentage");
+            let (signal, _, _) =
+                *row.ok_or_else(|| Error::Options(format!("unsupported eviction signal {name}")))?;
+            let wrong = || {
+                Error::Options(format!("eviction threshold {name} {text:?} is no amount and no percentage"))
+            };
             let bound = match text.strip_suffix('%') {
                 Some(share) => Bound::Percent(share.parse().map_err(|_| wrong())?),
                 None => {
@@ -106,7 +112,7 @@ impl Threshold {
             };
             Ok(Self { signal, bound })
         };
-        let mut all = options.iter().map(one).collect::<Result<Vec<_>, String>>()?;
+        let mut all = options.iter().map(one).collect::<Result<Vec<_>, Error>>()?;
         all.sort_by_key(|threshold| threshold.signal);
         Ok(all)
     }

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use jiff::{SignedDuration, Timestamp};
 
 use super::signal::{self, Observations, Signal, Threshold};
-use crate::sys::clock::after;
+use crate::{Error, sys::clock::after};
 
 /// The soft thresholds of a node, and since when they are crossed.
 #[derive(Clone, Debug, Default)]
@@ -20,21 +20,23 @@ impl Soft {
     pub fn parse(
         thresholds: &BTreeMap<String, String>,
         grace: &BTreeMap<String, String>,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, Error> {
         let thresholds = Threshold::parse(thresholds)?;
         let period = |threshold: &Threshold| {
             let name = threshold.signal.name();
-            let text = grace
-                .get(name)
-                .ok_or_else(|| format!("the soft eviction threshold {name} has no grace period"))?;
+            let text = grace.get(name).ok_or_else(|| {
+                Error::Options(format!("the soft eviction threshold {name} has no grace period"))
+            })?;
             let period =
                 text.parse::<SignedDuration>().ok().and_then(|period| Duration::try_from(period).ok());
             Ok((
                 threshold.signal,
-                period.ok_or_else(|| format!("the grace period {text:?} of {name} is no duration"))?,
+                period.ok_or_else(|| {
+                    Error::Options(format!("the grace period {text:?} of {name} is no duration"))
+                })?,
             ))
         };
-        let grace = thresholds.iter().map(period).collect::<Result<_, String>>()?;
+        let grace = thresholds.iter().map(period).collect::<Result<_, Error>>()?;
         Ok(Self { thresholds, grace, since: BTreeMap::new() })
     }
 
@@ -58,7 +60,7 @@ impl Soft {
 mod tests {
     use super::{signal::Observation, *};
 
-    fn parse(grace: &[(&str, &str)]) -> Result<Soft, String> {
+    fn parse(grace: &[(&str, &str)]) -> Result<Soft, Error> {
         let grace = grace.iter().map(|(name, text)| ((*name).into(), (*text).into())).collect();
         Soft::parse(&[("memory.available".into(), "100".into())].into(), &grace)
     }
@@ -83,7 +85,9 @@ mod tests {
 
     #[test]
     fn each_threshold_needs_a_grace_period() {
-        assert!(parse(&[("nodefs.available", "1m")]).unwrap_err().contains("has no grace period"));
+        assert!(
+            parse(&[("nodefs.available", "1m")]).unwrap_err().to_string().contains("has no grace period")
+        );
         assert!(
             parse(&[("memory.available", "soon")]).is_err() && parse(&[("memory.available", "-1s")]).is_err()
         );

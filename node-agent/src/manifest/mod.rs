@@ -31,6 +31,25 @@ pub type Pods = BTreeMap<String, Arc<Pod>>;
 
 type Stamp = (SystemTime, u64);
 
+/// Why a manifest is invalid.
+#[derive(Debug, thiserror::Error)]
+enum Error {
+    #[error(transparent)]
+    Read(#[from] io::Error),
+    #[error(transparent)]
+    Yaml(#[from] Box<serde_saphyr::Error>),
+    #[error(transparent)]
+    Schema(#[from] serde_json::Error),
+    #[error("it has {0} bytes")]
+    TooLarge(u64),
+    #[error("it is not of kind Pod, version v1")]
+    Kind,
+    #[error("a pod has a name and containers")]
+    Incomplete,
+    #[error("static pods cannot refer to objects of the API")]
+    References,
+}
+
 /// A directory of manifests.
 #[derive(Debug)]
 pub struct ManifestDirectory {
@@ -56,7 +75,7 @@ impl ManifestDirectory {
             let read = read(path).and_then(|bytes| pod(&bytes, &path.to_string_lossy(), &self.node));
             match read {
                 Ok(pod) => drop(pods.insert(spec::uid(&pod).to_owned(), Arc::new(pod))),
-                Err(why) => warn!(path = %path.display(), why, "a static pod manifest is invalid"),
+                Err(why) => warn!(path = %path.display(), %why, "a static pod manifest is invalid"),
             }
         }
         self.seen = Some(present);
@@ -84,27 +103,27 @@ fn stamps(folder: &Path) -> io::Result<BTreeMap<PathBuf, Stamp>> {
     Ok(found)
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, String> {
-    let length = fs::metadata(path).map_err(|e| e.to_string())?.len();
+fn read(path: &Path) -> Result<Vec<u8>, Error> {
+    let length = fs::metadata(path)?.len();
     if length > limits::MANIFEST_BYTES_MAX {
-        return Err(format!("it has {length} bytes"));
+        return Err(Error::TooLarge(length));
     }
-    fs::read(path).map_err(|e| e.to_string())
+    Ok(fs::read(path)?)
 }
 
 /// The static pod of a manifest, JSON or YAML, as it runs on a node.
-fn pod(manifest: &[u8], source: &str, node: &str) -> Result<Pod, String> {
+fn pod(manifest: &[u8], source: &str, node: &str) -> Result<Pod, Error> {
     let options = serde_saphyr::options! { strict_booleans: false, legacy_octal_numbers: true };
-    let value: Value = serde_saphyr::from_slice_with_options(manifest, options).map_err(|e| e.to_string())?;
+    let value: Value = serde_saphyr::from_slice_with_options(manifest, options).map_err(Box::new)?;
     if value["kind"] != "Pod" || value["apiVersion"] != "v1" {
-        return Err("it is not of kind Pod, version v1".to_owned());
+        return Err(Error::Kind);
     }
-    let mut pod: Pod = serde_json::from_value(value).map_err(|e| e.to_string())?;
+    let mut pod: Pod = serde_json::from_value(value)?;
     if spec::name(&pod).is_empty() || spec::regular(&pod).is_empty() {
-        return Err("a pod has a name and containers".to_owned());
+        return Err(Error::Incomplete);
     }
     if !references::of(&pod).is_empty() || spec::of(&pod).service_account_name.is_some() {
-        return Err("static pods cannot refer to objects of the API".to_owned());
+        return Err(Error::References);
     }
     let uid = format!("{:032x}", hash(&[manifest, b"host:", node.as_bytes(), b"file:", source.as_bytes()]));
     let meta = &mut pod.metadata;

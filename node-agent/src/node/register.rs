@@ -17,7 +17,7 @@ use super::{
     status::{self, Inputs},
 };
 use crate::{
-    cri, limits,
+    limits,
     shared::Shared,
     sys::{Facts, clock},
 };
@@ -207,7 +207,7 @@ impl Registrar {
             volumes_in_use,
             port: self.port,
             runtime_version: format!("{}://{}", version.runtime_name, version.runtime_version),
-            runtime: status.map_err(|e: cri::Error| e.message),
+            runtime: status,
             images: images.unwrap_or_default(),
             now: self.shared.clock.now(),
         }

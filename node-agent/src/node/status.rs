@@ -19,7 +19,7 @@ use k8s_openapi::{
 
 use super::cloud;
 use crate::{
-    cri::v1,
+    cri::{self, v1},
     device, limits,
     options::Options,
     pod::status::whole_seconds,
@@ -47,7 +47,7 @@ pub struct Inputs {
     /// Name and version of the runtime, as `name://version`.
     pub runtime_version: String,
     /// The runtime's conditions, or why it does not answer.
-    pub runtime: Result<v1::RuntimeStatus, String>,
+    pub runtime: cri::Result<v1::RuntimeStatus>,
     /// Images present.
     pub images: Vec<v1::Image>,
     /// The time.
@@ -377,7 +377,7 @@ mod tests {
         assert!(ready(&inputs(true)));
         assert!(!ready(&inputs(false)));
         assert!(!ready(&Inputs { fault: Some("no address".into()), ..inputs(true) }));
-        assert!(!ready(&Inputs { runtime: Err("gone".into()), ..inputs(true) }));
+        assert!(!ready(&Inputs { runtime: Err(tonic::Status::unavailable("gone").into()), ..inputs(true) }));
     }
 
     #[test]

@@ -40,7 +40,8 @@ impl Rejection {
     }
 
     /// The node lacks something that the scheduler counted on.
-    pub fn unexpected(why: String) -> Self {
+    pub fn unexpected(error: impl std::error::Error) -> Self {
+        let why = client::error::chain(&error);
         Self::new("UnexpectedAdmissionError", format!("Allocate failed due to {why}, which is unexpected"))
     }
 }
@@ -85,8 +86,7 @@ pub fn judge(pod: &Pod, node: Node<'_>) -> Result<(), Rejection> {
     let (host_network, host_ipc) = (spec::host_network(pod), spec.host_ipc.unwrap_or(false));
     let sysctls = spec.security_context.iter().flat_map(|context| context.sysctls.iter().flatten());
     for sysctl in sysctls {
-        check_sysctl(&sysctl_name(&sysctl.name), node.sysctls, host_network, host_ipc)
-            .map_err(|why| Rejection::new("SysctlForbidden", format!("forbidden sysctl: {why}")))?;
+        check_sysctl(&sysctl_name(&sysctl.name), node.sysctls, host_network, host_ipc)?;
     }
     Ok(())
 }
@@ -122,17 +122,18 @@ pub fn sysctl_name(name: &str) -> String {
     name.to_owned()
 }
 
-fn check_sysctl(name: &str, allowed: &[String], host_network: bool, host_ipc: bool) -> Result<(), String> {
+fn check_sysctl(name: &str, allowed: &[String], host_network: bool, host_ipc: bool) -> Result<(), Rejection> {
+    let forbidden = |why| Err(Rejection::new("SysctlForbidden", format!("forbidden sysctl: {name:?} {why}")));
     let matches = |pattern: &String| match pattern.strip_suffix('*') {
         Some(prefix) => name.starts_with(prefix),
         None => name == pattern,
     };
     if !SAFE.contains(&name) && !allowed.iter().any(matches) {
-        return Err(format!("{name:?} not allowlisted"));
+        return forbidden("not allowlisted");
     }
     match name.starts_with("net.") {
-        true if host_network => Err(format!("{name:?} not allowed with host Net enabled")),
-        false if host_ipc => Err(format!("{name:?} not allowed with host IPC enabled")),
+        true if host_network => forbidden("not allowed with host Net enabled"),
+        false if host_ipc => forbidden("not allowed with host IPC enabled"),
         _ => Ok(()),
     }
 }

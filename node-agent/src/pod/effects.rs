@@ -8,7 +8,7 @@ use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use super::{cgroup, qos_cgroups, sandbox as sandbox_config, start, worker::Outcome};
+use super::{cgroup, error::TearDownError, qos_cgroups, sandbox as sandbox_config, start, worker::Outcome};
 use crate::{
     cri::{self, v1},
     dra, env, log_archive,
@@ -48,7 +48,7 @@ async fn set_up(
     let now = shared.clock.now();
     let volumes = spec::of(&pod).volumes.clone().unwrap_or_default();
     let first = volumes.first().map(|v| v.name.clone()).unwrap_or_default();
-    hold.synced().await.map_err(|message| Failure { volume: first, message })?;
+    hold.synced().await.map_err(|error| Failure::new(&first, error))?;
     // One that cannot be set up keeps no other from being renewed: tokens end.
     let mut failed = None;
     let mut credentials = credentials.lock().await;
@@ -57,8 +57,9 @@ async fn set_up(
         let tokens = credentials.tokens.refresh(&shared.client, &pod, &asks, now).await;
         let certificates =
             cancel.run_until_cancelled(credentials.certificates.refresh(&shared, &pod, volume)).await;
-        if let Err(message) = tokens.and(certificates.unwrap_or(Ok(()))) {
-            failed.get_or_insert(Failure { volume: volume.name.clone(), message });
+        let certificates = certificates.unwrap_or(Ok(())).map_err(volume::Error::Certificate);
+        if let Err(error) = tokens.map_err(volume::Error::Token).and(certificates) {
+            failed.get_or_insert(Failure::new(&volume.name, error));
         }
     }
     let (texts, certificates) = (credentials.tokens.texts(), credentials.certificates.issued());
@@ -196,10 +197,11 @@ pub(super) async fn tear_down(shared: Arc<Shared>, pod: Arc<Pod>) -> Outcome {
 }
 
 /// Takes the volumes of a pod down and has its ResourceClaims unprepared. The one does not wait for a driver of the other.
-pub(super) async fn give_back(shared: &Arc<Shared>, uid: &str) -> Result<(), String> {
+pub(super) async fn give_back(shared: &Arc<Shared>, uid: &str) -> Result<(), TearDownError> {
     let claims = Box::pin(dra::prepare::unprepare(&shared.dra, uid));
     let (volumes, claims) = tokio::join!(shared.host.take_volumes_away(shared, uid), claims);
-    volumes.and(claims)
+    volumes?;
+    Ok(claims?)
 }
 
 /// Tells the API that the pod is gone, once it knows the last status.

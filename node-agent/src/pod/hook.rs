@@ -4,7 +4,24 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Container, LifecycleHandler};
 
-use crate::{cri, limits, probe::http::Get};
+use crate::{
+    cri, limits,
+    probe::http::{self, Get},
+};
+
+/// Why a hook failed. The message includes the cause.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum Error {
+    #[error("command '{line}' exited with {code}: {output}")]
+    Exit { line: String, code: i32, output: String },
+    #[error("invalid handler: nothing to do")]
+    NoHandler,
+    #[error(transparent)]
+    Runtime(#[from] cri::Error),
+    #[error(transparent)]
+    Http(#[from] http::Error),
+}
 
 /// Where a hook acts.
 pub struct Target<'a> {
@@ -19,24 +36,25 @@ pub struct Target<'a> {
 }
 
 /// Runs a hook to its end. Cancel-safe: a dropped hook simply ends, as far as the container lets it.
-pub async fn run(target: &Target<'_>, hook: &LifecycleHandler) -> Result<(), String> {
+pub async fn run(target: &Target<'_>, hook: &LifecycleHandler) -> Result<(), Error> {
     if let Some(action) = &hook.exec {
         let command = action.command.clone().unwrap_or_default();
         let line = command.join(" ");
-        let done = target.runtime.exec_sync(target.container_id, command, 0).await.map_err(|e| e.message)?;
+        let done = target.runtime.exec_sync(target.container_id, command, 0).await?;
         return match done.exit_code {
             0 => Ok(()),
-            code => Err(format!("command '{line}' exited with {code}: {}", cri::exec_output(&done))),
+            code => Err(Error::Exit { line, code, output: cri::exec_output(&done) }),
         };
     }
     if let Some(action) = &hook.http_get {
         let get = Get::of(action, target.container, target.pod_ip)?;
         // As upstream: any answer at all means that the hook was heard.
-        return get.send("kube-lifecycle/1.37", limits::HTTP_HOOK_TIMEOUT).await.map(|_| ());
+        get.send("kube-lifecycle/1.37", limits::HTTP_HOOK_TIMEOUT).await?;
+        return Ok(());
     }
     if let Some(action) = &hook.sleep {
         tokio::time::sleep(Duration::from_secs(u64::try_from(action.seconds).unwrap_or(0))).await;
         return Ok(());
     }
-    Err("invalid handler: nothing to do".into())
+    Err(Error::NoHandler)
 }

@@ -9,6 +9,11 @@ use crate::{
     limits,
 };
 
+/// An image name that cannot be parsed.
+#[derive(Debug, thiserror::Error)]
+#[error("Failed to apply default image tag {0:?}: couldn't parse image name {0:?}: invalid reference format")]
+pub struct InvalidName(String);
+
 /// One entry of a pull secret, or what a provider of the node answered.
 #[derive(Clone, Default)]
 pub struct Credentials {
@@ -45,10 +50,8 @@ pub fn policy(image: &str, said: Option<&str>) -> Policy {
 }
 
 /// The reference, and its text as the pod has it with the default tag; an error in upstream's words if it is none.
-pub fn with_tag(image: &str) -> Result<(Reference, String), String> {
-    let reference = Reference::parse(image).map_err(|_| {
-        format!("Failed to apply default image tag {image:?}: couldn't parse image name {image:?}: invalid reference format")
-    })?;
+pub fn with_tag(image: &str) -> Result<(Reference, String), InvalidName> {
+    let reference = Reference::parse(image).map_err(|_| InvalidName(image.to_owned()))?;
     let lacks_tag = reference.digest.is_none()
         && reference.tag.as_deref() == Some("latest")
         && !image.ends_with(":latest");

@@ -23,6 +23,7 @@ pub mod cgroup;
 pub mod conditions;
 pub mod dns;
 mod effects;
+mod error;
 pub mod hook;
 pub mod hosts;
 pub mod image;
@@ -48,3 +49,5 @@ pub mod users;
 pub mod worker;
 
 pub use crate::{events, resources};
+
+pub use error::ConfigError;

@@ -5,6 +5,7 @@
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 
+use client::error::chain;
 use futures::future::join_all;
 use tracing::{info, warn};
 
@@ -56,7 +57,9 @@ pub async fn remove_files(shared: &Arc<Shared>, uid: &str, mut dirs: Vec<PathBuf
     shared.release(uid);
     match effects::give_back(shared, uid).await {
         Ok(()) => dirs.push(shared.options.pod_dir(uid)),
-        Err(why) => warn!(uid, why, "volumes or claims of an orphaned pod could not be released"),
+        Err(why) => {
+            warn!(uid, why = chain(&why), "volumes or claims of an orphaned pod could not be released")
+        }
     }
     shared.host.remove_dirs(dirs).await;
 }

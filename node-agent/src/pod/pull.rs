@@ -4,9 +4,11 @@
 
 use std::{convert::Infallible, time::Duration};
 
+use client::error::chain;
 use k8s_openapi::api::core::v1::Container;
 
 use super::{
+    error::PullError,
     events::Events,
     image::{self, Credentials, Policy},
     start::{Failure, Start, image_spec},
@@ -42,8 +44,8 @@ impl Start {
 
     async fn image(&self, asked: &str, policy: Policy, events: &Events) -> Result<v1::Image, Failure> {
         let (reference, name) = image::with_tag(asked).map_err(|why| {
-            events.container_warning(&self.name, "InspectFailed", why.clone());
-            Failure::new("InvalidImageName", why)
+            events.container_warning(&self.name, "InspectFailed", why.to_string());
+            Failure::new("InvalidImageName", why.to_string())
         })?;
         let inspect = |e: cri::Error| Failure::new("ImageInspectError", e.message);
         let present = self.shared.runtime.image(&name).await.map_err(inspect)?;
@@ -65,6 +67,7 @@ impl Start {
             return Err(Failure { missing_image, ..Failure::new("ErrImageNeverPull", text) });
         }
         Box::pin(self.pull(asked, &reference, &name, events)).await.map_err(|why| {
+            let why = chain(&why);
             events.container_warning(&self.name, "Failed", format!("Failed to pull image {asked:?}: {why}"));
             Failure { missing_image, ..Failure::new("ErrImagePull", why) }
         })
@@ -96,7 +99,7 @@ impl Start {
         reference: &Reference,
         name: &str,
         events: &Events,
-    ) -> Result<v1::Image, String> {
+    ) -> Result<v1::Image, PullError> {
         events.container(&self.name, "Pulling", format!("Pulling image {asked:?}"));
         let waiting = self.shared.clock.now();
         // A pod waits only for itself, and for the pods of its namespace that use the same registry.
@@ -119,23 +122,22 @@ impl Start {
         Ok(image)
     }
 
-    async fn pull_and_record(&self, reference: &Reference, name: &str) -> Result<v1::Image, String> {
+    async fn pull_and_record(&self, reference: &Reference, name: &str) -> Result<v1::Image, PullError> {
         let runtime = &self.shared.runtime;
-        let before = runtime.list_images().await.map_err(|e| e.message)?;
-        let pull = self.shared.pull_records.begin(reference, &before).await;
-        let pull = pull.map_err(|e| format!("record the pull: {e}"))?;
+        let before = runtime.list_images().await?;
+        let pull = self.shared.pull_records.begin(reference, &before).await.map_err(PullError::Record)?;
         let outcome = match self.pull_with_credentials(reference, name).await {
             // By what the runtime answered: another pull may have moved the tag by now.
-            Ok((pulled, proofs)) => match runtime.image(&pulled).await.map_err(|e| e.message)? {
+            Ok((pulled, proofs)) => match runtime.image(&pulled).await? {
                 Some(image) => {
                     pull.grant(&image.id, &proofs);
                     Ok(image)
                 }
-                None => Err(format!("image {name:?} is not there after its pull")),
+                None => Err(PullError::Missing(name.to_owned())),
             },
             // The runtime may not have stopped yet.
-            Err(e) if e.kind == cri::Kind::Timeout => return Err(e.message),
-            Err(e) => Err(e.message),
+            Err(e) if e.kind == cri::Kind::Timeout => return Err(e.into()),
+            Err(e) => Err(e.into()),
         };
         if let Ok(present) = runtime.list_images().await {
             pull.end(&present).await;

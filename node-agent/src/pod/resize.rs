@@ -20,6 +20,18 @@ use crate::{
     spec,
 };
 
+/// Why a resize was not applied.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum Error {
+    #[error("unable to read memory usage")]
+    Usage(#[source] cri::Error),
+    #[error("cannot decrease memory limits: {}", aggregate(.0))]
+    BelowUsage(Vec<String>),
+    #[error(transparent)]
+    Runtime(#[from] cri::Error),
+}
+
 /// Why a pod does not have what it wants yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pending {
@@ -55,6 +67,10 @@ pub enum Change {
     Limits,
     /// Another start.
     Restart,
+}
+
+fn aggregate(faults: &[String]) -> String {
+    if let [one] = faults { one.clone() } else { format!("[{}]", faults.join(", ")) }
 }
 
 fn limit(resources: &ResourceRequirements, resource: &str) -> Option<Quantity> {
@@ -119,12 +135,11 @@ pub type Applied = BTreeMap<String, ResourceRequirements>;
 
 impl Resize {
     /// Does it: the pod's own limits are wide enough at each moment for what its containers have.
-    pub async fn run(self) -> Result<Applied, String> {
+    pub async fn run(self) -> Result<Applied, Error> {
         self.check_memory().await?;
         let (before, after) =
             (cgroup::of_pod(&self.shared, &self.before()), cgroup::of_pod(&self.shared, &self.pod));
-        let failed = |e: cri::Error| e.message;
-        self.limit_pod(widest(&before, &after)).await.map_err(failed)?;
+        self.limit_pod(widest(&before, &after)).await?;
         let mut applied = Applied::new();
         let mut containers: Vec<_> = self
             .containers
@@ -138,10 +153,10 @@ impl Resize {
         });
         for (seen, container) in containers {
             let limits = cgroup::of_container(&self.shared, &self.pod, &container);
-            self.shared.runtime.update_container(&seen.id, limits).await.map_err(failed)?;
+            self.shared.runtime.update_container(&seen.id, limits).await?;
             applied.insert(seen.id.clone(), container.resources.clone().unwrap_or_default());
         }
-        self.limit_pod(after).await.map_err(failed)?;
+        self.limit_pod(after).await?;
         applied.extend(spec::of(&self.pod).resources.clone().map(|own| (POD_LEVEL.to_owned(), own)));
         Ok(applied)
     }
@@ -172,7 +187,7 @@ impl Resize {
     }
 
     /// A container that uses more than its new limit would be killed.
-    async fn check_memory(&self) -> Result<(), String> {
+    async fn check_memory(&self) -> Result<(), Error> {
         let shrinks = |c: &&Container| {
             let wanted =
                 spec::container(&self.pod, &c.name).and_then(|(_, spec)| spec::limit(&spec, "memory"));
@@ -187,8 +202,7 @@ impl Resize {
         if shrinking.is_empty() && !pod_shrinks {
             return Ok(());
         }
-        let stats = self.shared.runtime.container_stats().await;
-        let stats = stats.map_err(|e| format!("unable to read memory usage: {}", e.message))?;
+        let stats = self.shared.runtime.container_stats().await.map_err(Error::Usage)?;
         let usage_of = |seen: &Container| {
             let of = stats.iter().find(|s| s.attributes.as_ref().is_some_and(|a| a.id == seen.id));
             of.and_then(|s| s.memory.as_ref()?.usage_bytes).map_or(0, |usage| usage.value)
@@ -211,11 +225,7 @@ impl Resize {
                 ));
             }
         }
-        match faults.as_slice() {
-            [] => Ok(()),
-            [one] => Err(format!("cannot decrease memory limits: {one}")),
-            several => Err(format!("cannot decrease memory limits: [{}]", several.join(", "))),
-        }
+        if faults.is_empty() { Ok(()) } else { Err(Error::BelowUsage(faults)) }
     }
 }
 

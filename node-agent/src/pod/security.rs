@@ -37,6 +37,36 @@ static MASKED_HERE: LazyLock<Vec<String>> = LazyLock::new(|| {
 /// What a container may not write to unless it is privileged.
 const READ_ONLY: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
 
+/// Why the security context of a container is refused.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum Error {
+    #[error("{0} (pod: {1:?}, container: {2})")]
+    NonRoot(NonRootError, String, String),
+    #[error("localhostProfile must be set if seccompProfile type is Localhost.")]
+    NoProfile,
+    #[error("cannot load seccomp profile {0:?}: it must be a relative path without '..'")]
+    ProfilePath(String),
+    #[error("cannot load seccomp profile {0:?}: a link leads out of {1}")]
+    ProfileEscapes(String, PathBuf),
+}
+
+/// How a container violates `runAsNonRoot`.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum NonRootError {
+    #[error("container's runAsUser breaks non-root policy")]
+    RootUser,
+    #[error("container has runAsNonRoot and image will run as root")]
+    RootImage,
+    #[error("container has runAsNonRoot and image has an invalid user id ({0}): it must be between 1 and {max}", max = i32::MAX)]
+    InvalidId(i64),
+    #[error(
+        "container has runAsNonRoot and image has non-numeric user ({0}), cannot verify user is non-root"
+    )]
+    NamedUser(String),
+}
+
 fn of_pod(pod: &Pod) -> PodSecurityContext {
     spec::of(pod).security_context.clone().unwrap_or_default()
 }
@@ -100,11 +130,12 @@ pub fn container(
     image_user: &ImageUser,
     users: Option<v1::UserNamespace>,
     options: &Options,
-) -> Result<v1::LinuxContainerSecurityContext, String> {
+) -> Result<v1::LinuxContainerSecurityContext, Error> {
     let (shared, own) = (of_pod(pod), of_container(container));
     let run_as_user = own.run_as_user.or(shared.run_as_user);
     if own.run_as_non_root.or(shared.run_as_non_root).unwrap_or(false) {
-        verify_non_root(pod, container, run_as_user, image_user)?;
+        verify_non_root(run_as_user, image_user)
+            .map_err(|why| Error::NonRoot(why, spec::full_name(pod), container.name.clone()))?;
     }
     let privileged = own.privileged.unwrap_or(false);
     let unmasked = privileged || own.proc_mount.as_deref() == Some("Unmasked");
@@ -158,28 +189,17 @@ impl ImageUser {
     }
 }
 
-fn verify_non_root(
-    pod: &Pod,
-    container: &Container,
-    user: Option<i64>,
-    image: &ImageUser,
-) -> Result<(), String> {
-    let about = format!("(pod: {:?}, container: {})", spec::full_name(pod), container.name);
+fn verify_non_root(user: Option<i64>, image: &ImageUser) -> Result<(), NonRootError> {
     match (user, image) {
-        (Some(0), _) => Err(format!("container's runAsUser breaks non-root policy {about}")),
+        (Some(0), _) => Err(NonRootError::RootUser),
         (Some(_), _) => Ok(()),
-        (None, ImageUser::Id(0)) => {
-            Err(format!("container has runAsNonRoot and image will run as root {about}"))
-        }
+        (None, ImageUser::Id(0)) => Err(NonRootError::RootImage),
         // Another runtime may cut such a number down to 0.
-        (None, ImageUser::Id(id)) if !(1..=i64::from(i32::MAX)).contains(id) => Err(format!(
-            "container has runAsNonRoot and image has an invalid user id ({id}): it must be between 1 and {} {about}",
-            i32::MAX
-        )),
+        (None, ImageUser::Id(id)) if !(1..=i64::from(i32::MAX)).contains(id) => {
+            Err(NonRootError::InvalidId(*id))
+        }
         (None, ImageUser::Id(_)) => Ok(()),
-        (None, ImageUser::Name(name)) => Err(format!(
-            "container has runAsNonRoot and image has non-numeric user ({name}), cannot verify user is non-root {about}"
-        )),
+        (None, ImageUser::Name(name)) => Err(NonRootError::NamedUser(name.clone())),
     }
 }
 
@@ -195,12 +215,10 @@ fn profile(kind: ProfileType, localhost_ref: String) -> v1::SecurityProfile {
 }
 
 /// Which system calls a container may make. Files are named within the agent's own directory.
-fn seccomp(wish: Option<&SeccompProfile>, options: &Options) -> Result<v1::SecurityProfile, String> {
+fn seccomp(wish: Option<&SeccompProfile>, options: &Options) -> Result<v1::SecurityProfile, Error> {
     let named = wish.and_then(|wish| wish.localhost_profile.as_deref()).filter(|name| !name.is_empty());
     match (wish.map(|wish| wish.type_.as_str()), named) {
-        (Some("Localhost"), None) => {
-            Err("localhostProfile must be set if seccompProfile type is Localhost.".to_owned())
-        }
+        (Some("Localhost"), None) => Err(Error::NoProfile),
         (Some("Localhost"), Some(name)) => {
             let path = profile_file(&options.seccomp_dir(), name)?;
             Ok(profile(ProfileType::Localhost, path.to_string_lossy().into_owned()))
@@ -213,15 +231,14 @@ fn seccomp(wish: Option<&SeccompProfile>, options: &Options) -> Result<v1::Secur
 
 /// The file of a profile. Neither its name nor a link may lead out of the directory: the message of a file that is no profile could tell what is in it.
 /// One that is not there is the runtime's to report.
-fn profile_file(directory: &Path, name: &str) -> Result<PathBuf, String> {
-    let wrong = |why: &str| format!("cannot load seccomp profile {name:?}: {why}");
+fn profile_file(directory: &Path, name: &str) -> Result<PathBuf, Error> {
     if Path::new(name).components().any(|part| !matches!(part, Component::Normal(_) | Component::CurDir)) {
-        return Err(wrong("it must be a relative path without '..'"));
+        return Err(Error::ProfilePath(name.to_owned()));
     }
     let path = directory.join(name);
     match (directory.canonicalize(), path.canonicalize()) {
         (Ok(directory), Ok(file)) if !file.starts_with(&directory) => {
-            Err(wrong(&format!("a link leads out of {}", directory.display())))
+            Err(Error::ProfileEscapes(name.to_owned(), directory))
         }
         (_, Ok(file)) => Ok(file),
         (_, Err(_)) => Ok(path),
@@ -312,8 +329,10 @@ mod tests {
         }
         let file = (ProfileType::Localhost, "/state/seccomp/audit.json".to_owned());
         assert_eq!(of("", "Localhost:audit.json", false), Ok(file));
-        assert!(of("Localhost:", "", false).unwrap_err().contains("localhostProfile must be set"));
-        assert!(of("Localhost:/etc/shadow", "", false).unwrap_err().contains("a relative path"));
+        assert!(
+            of("Localhost:", "", false).unwrap_err().to_string().contains("localhostProfile must be set")
+        );
+        assert!(of("Localhost:/etc/shadow", "", false).unwrap_err().to_string().contains("a relative path"));
     }
 
     #[test]
@@ -330,8 +349,8 @@ mod tests {
         assert_eq!(found("audit.json").as_ref(), Ok(&audit));
         assert_eq!(found("link").as_ref(), Ok(&audit));
         assert_eq!(found("missing"), Ok(directory.join("missing")));
-        assert!(found("escape").unwrap_err().contains("a link leads out of"));
-        assert!(found("../secret").unwrap_err().contains("without '..'"));
+        assert!(found("escape").unwrap_err().to_string().contains("a link leads out of"));
+        assert!(found("../secret").unwrap_err().to_string().contains("without '..'"));
     }
 
     #[test]
@@ -342,7 +361,8 @@ mod tests {
         }}))
         .unwrap();
         let refused = container(&pod, &spec::regular(&pod)[0], &ImageUser::Id(0), None, &Options::default())
-            .unwrap_err();
+            .unwrap_err()
+            .to_string();
         assert!(refused.contains("image will run as root"), "{refused}");
         assert!(
             container(&pod, &spec::regular(&pod)[0], &ImageUser::Id(5), None, &Options::default()).is_ok()
@@ -350,7 +370,7 @@ mod tests {
         for id in [-1, 1 << 31, (1 << 32) - 1, 1 << 32] {
             let refused =
                 container(&pod, &spec::regular(&pod)[0], &ImageUser::Id(id), None, &Options::default());
-            assert!(refused.unwrap_err().contains("invalid user id"), "{id}");
+            assert!(refused.unwrap_err().to_string().contains("invalid user id"), "{id}");
         }
         assert_eq!(namespaces(&pod, None).network, v1::NamespaceMode::Node as i32);
     }

@@ -8,12 +8,13 @@ use std::{
     sync::Arc,
 };
 
+use client::error::chain;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    cgroup,
+    ConfigError, cgroup,
     events::Events,
     hook, hosts, sandbox,
     security::{self, ImageUser},
@@ -42,6 +43,12 @@ pub struct Failure {
 impl Failure {
     pub(super) fn new(reason: &'static str, message: impl Into<String>) -> Self {
         Self { reason, message: message.into(), missing_image: None }
+    }
+}
+
+impl From<ConfigError> for Failure {
+    fn from(error: ConfigError) -> Self {
+        Self::new("CreateContainerConfigError", chain(&error))
     }
 }
 
@@ -82,10 +89,10 @@ pub struct Start {
 
 impl Target {
     /// Puts a container into the process namespace of this one. Where the whole pod shares one, it is there already.
-    fn share_processes(&self, options: &mut v1::NamespaceOption) -> Result<(), String> {
+    fn share_processes(&self, options: &mut v1::NamespaceOption) -> Result<(), ConfigError> {
         if options.pid == v1::NamespaceMode::Container as i32 {
             let id = self.id.clone();
-            options.target_id = id.ok_or_else(|| format!("unable to find target container {}", self.name))?;
+            options.target_id = id.ok_or_else(|| ConfigError::NoTarget(self.name.clone()))?;
             options.pid = v1::NamespaceMode::Target as i32;
         }
         Ok(())
@@ -120,13 +127,13 @@ impl Start {
         let (image, volumes) = pulled.ok_or_else(cancelled)??;
         let mut config = self.config(container, &image, &volumes).await?;
         let given = self.cancel.run_until_cancelled(Box::pin(self.devices(container, &mut config))).await;
-        given.ok_or_else(cancelled)?.map_err(|why| Failure::new("CreateContainerConfigError", why))?;
+        given.ok_or_else(cancelled)??;
         self.cancel.run_until_cancelled(self.isolate(events)).await;
         if self.cancel.is_cancelled() {
             return Err(cancelled());
         }
         let runtime = &self.shared.runtime;
-        let users = self.users().map_err(|why| Failure::new("CreateContainerConfigError", why))?;
+        let users = self.users()?;
         let sandbox = self.sandbox_config(users);
         let created = runtime.create_container(&self.sandbox_id, config, sandbox).await;
         let id = created.map_err(|e| Failure::new("CreateContainerError", e.description()))?;
@@ -140,7 +147,11 @@ impl Start {
     }
 
     /// Adds what the container has of device plugins and of ResourceClaims.
-    async fn devices(&self, container: &Container, config: &mut v1::ContainerConfig) -> Result<(), String> {
+    async fn devices(
+        &self,
+        container: &Container,
+        config: &mut v1::ContainerConfig,
+    ) -> Result<(), ConfigError> {
         device::allocate::give(&self.shared, &self.pod, &self.name, config).await?;
         let claims = self.shared.dra.claims(spec::uid(&self.pod));
         let names =
@@ -192,19 +203,18 @@ impl Start {
         container: &Container,
         image: &v1::Image,
         volumes: &volume::mounts::Images,
-    ) -> Result<v1::ContainerConfig, Failure> {
-        let failed = |why: String| Failure::new("CreateContainerConfigError", why);
-        self.hold.synced().await.map_err(failed)?;
-        let variables = self.variables(container).map_err(failed)?;
+    ) -> Result<v1::ContainerConfig, ConfigError> {
+        self.hold.synced().await?;
+        let variables = self.variables(container)?;
         let user = ImageUser::of(image);
-        let users = self.users().map_err(failed)?;
-        let security = security::container(&self.pod, container, &user, users.clone(), &self.shared.options);
-        let mut security = security.map_err(failed)?;
+        let users = self.users()?;
+        let mut security =
+            security::container(&self.pod, container, &user, users.clone(), &self.shared.options)?;
         if let (Some(target), Some(options)) = (&self.target, &mut security.namespace_options) {
-            target.share_processes(options).map_err(failed)?;
+            target.share_processes(options)?;
         }
         let (mut mounts, devices) =
-            self.shared.host.prepare_container(self, container, &variables, volumes).map_err(failed)?;
+            self.shared.host.prepare_container(self, container, &variables, volumes)?;
         if let Some(users) = users {
             // Files on the host belong to the user inside who has the same number as their owner.
             for mount in &mut mounts {
@@ -215,7 +225,7 @@ impl Start {
         let known = env::by_name(&variables);
         let expand = |list: &Option<Vec<String>>| {
             let expand = |text: &String| env::expand::expand(text, |name| known.get(name).copied(), &budget);
-            list.iter().flatten().map(expand).collect::<Result<Vec<_>, _>>().map_err(failed)
+            list.iter().flatten().map(expand).collect::<Result<Vec<_>, _>>()
         };
         Ok(v1::ContainerConfig {
             metadata: Some(v1::ContainerMetadata { name: self.name.clone(), attempt: self.restarts }),
@@ -240,7 +250,7 @@ impl Start {
         })
     }
 
-    fn variables(&self, container: &Container) -> Result<Vec<(String, String)>, String> {
+    fn variables(&self, container: &Container) -> Result<Vec<(String, String)>, env::Error> {
         let allocatable = self.shared.allocatable();
         let host_ips = self.shared.host_ips();
         let facts = env::Facts {
@@ -264,19 +274,19 @@ impl Start {
         container: &Container,
         variables: &[(String, String)],
         images: &volume::mounts::Images,
-    ) -> Result<Vec<v1::Mount>, String> {
+    ) -> Result<Vec<v1::Mount>, ConfigError> {
         let pod_dir = self.shared.options.pod_dir(spec::uid(&self.pod));
         let mut mounts =
             volume::mounts::of(&self.pod, container, &pod_dir, variables, images, &*self.shared.kernel)?;
         let taken = |mounts: &[v1::Mount], path: &str| mounts.iter().any(|m| m.container_path == path);
         if !taken(&mounts, "/etc/hosts") {
-            let path = self.hosts_file(&pod_dir).map_err(|e| format!("write the pod's hosts file: {e}"))?;
+            let path = self.hosts_file(&pod_dir).map_err(ConfigError::HostsFile)?;
             mounts.push(file_mount("/etc/hosts", &path));
         }
         let message_path = termination_path(container);
         if !taken(&mounts, &message_path) {
             let path = termination_file(&pod_dir, &self.name, self.restarts);
-            make_termination_file(&path).map_err(|e| format!("make the termination message file: {e}"))?;
+            make_termination_file(&path).map_err(ConfigError::TerminationFile)?;
             mounts.push(file_mount(&message_path, &path));
         }
         Ok(mounts)
@@ -324,11 +334,8 @@ impl Start {
         sandbox::config(&self.pod, &self.shared.options, self.sandbox_attempt, "", users)
     }
 
-    fn users(&self) -> Result<Option<v1::UserNamespace>, String> {
-        self.shared
-            .host
-            .user_namespace(&self.shared.options, &self.pod)
-            .map_err(|e| format!("user namespace: {e}"))
+    fn users(&self) -> Result<Option<v1::UserNamespace>, ConfigError> {
+        self.shared.host.user_namespace(&self.shared.options, &self.pod).map_err(ConfigError::UserNamespace)
     }
 }
 

@@ -10,6 +10,17 @@ use tonic::codegen::http::uri::PathAndQuery;
 use super::http::{Get, authority, port};
 use crate::cri;
 
+/// Why a gRPC health check got no response.
+#[derive(Debug, thiserror::Error)]
+enum GrpcError {
+    #[error("timeout: failed to connect service {0:?}: {1}")]
+    Connect(String, tonic::transport::Error),
+    #[error("rpc error: {}", .0.message())]
+    Call(tonic::Status),
+    #[error(transparent)]
+    Transport(#[from] tonic::transport::Error),
+}
+
 /// What a run found.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Finding {
@@ -50,14 +61,14 @@ pub async fn run(subject: &Subject, probe: &Probe) -> Finding {
     if let Some(action) = &probe.http_get {
         return match Get::of(action, &subject.container, &subject.pod_ip) {
             Ok(get) => http(&get, limit).await,
-            Err(why) => Finding::Error(why),
+            Err(why) => Finding::Error(why.to_string()),
         };
     }
     if let Some(action) = &probe.tcp_socket {
         let host = action.host.clone().filter(|h| !h.is_empty()).unwrap_or_else(|| subject.pod_ip.clone());
         return match port(&action.port, &subject.container) {
             Ok(port) => tcp(&authority(&host, port), limit).await,
-            Err(why) => Finding::Error(why),
+            Err(why) => Finding::Error(why.to_string()),
         };
     }
     if let Some(action) = &probe.grpc {
@@ -90,7 +101,7 @@ async fn http(get: &Get, limit: Duration) -> Finding {
             Finding::Warning(format!("Probe terminated redirects, Response body: {}", answer.body))
         }
         Ok(answer) => Finding::Failure(format!("HTTP probe failed with statuscode: {}", answer.code)),
-        Err(why) => Finding::Failure(why),
+        Err(why) => Finding::Failure(why.to_string()),
     }
 }
 
@@ -124,21 +135,19 @@ async fn grpc(address: &str, service: String, limit: Duration) -> Finding {
     match tokio::time::timeout(limit, ask(address, service)).await {
         Ok(Ok(SERVING)) => Finding::Success,
         Ok(Ok(_)) => Finding::Failure("service unhealthy (responded with \"NOT_SERVING\")".into()),
-        Ok(Err(why)) => Finding::Failure(why),
+        Ok(Err(why)) => Finding::Failure(why.to_string()),
         Err(_) => late(),
     }
 }
 
-async fn ask(address: &str, service: String) -> Result<i32, String> {
-    let endpoint =
-        tonic::transport::Endpoint::from_shared(format!("http://{address}")).map_err(|e| e.to_string())?;
-    let channel = endpoint.connect().await;
-    let channel = channel.map_err(|e| format!("timeout: failed to connect service {address:?}: {e}"))?;
+async fn ask(address: &str, service: String) -> Result<i32, GrpcError> {
+    let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{address}"))?;
+    let channel = endpoint.connect().await.map_err(|e| GrpcError::Connect(address.to_owned(), e))?;
     let mut client = tonic::client::Grpc::new(channel);
-    client.ready().await.map_err(|e| e.to_string())?;
+    client.ready().await?;
     let path = PathAndQuery::from_static("/grpc.health.v1.Health/Check");
     let codec = tonic_prost::ProstCodec::<HealthCheckRequest, HealthCheckResponse>::default();
     let request = tonic::Request::new(HealthCheckRequest { service });
     let answer = client.unary(request, path, codec).await;
-    answer.map(|a| a.into_inner().status).map_err(|e| format!("rpc error: {}", e.message()))
+    answer.map(|a| a.into_inner().status).map_err(GrpcError::Call)
 }

@@ -1,7 +1,7 @@
 //! One HTTP GET from the agent to a pod, for probes and hooks. Certificates are not verified: the pod is
 //! addressed by its IP, as upstream does.
 
-use std::{sync::Arc, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use http::{Request, Uri, header};
@@ -12,8 +12,25 @@ use k8s_openapi::{
 };
 use rustls_pki_types::ServerName;
 use tokio::net::TcpStream;
+use tower::BoxError;
 
 use crate::limits;
+
+/// Why a request got no response. The message includes the cause, as that of Go's client does.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum Error {
+    #[error("couldn't find port: {0:?}")]
+    Port(IntOrString),
+    #[error("Get {0:?}: dial tcp {1}: {2}")]
+    Dial(String, String, io::Error),
+    #[error("Get {0:?}: {1}")]
+    Request(String, BoxError),
+    #[error("Get {0:?}: context deadline exceeded (Client.Timeout exceeded while awaiting headers)")]
+    Timeout(String),
+    #[error("Get {:?}: stopped after {} redirects", .0, limits::HTTP_REDIRECTS_MAX)]
+    Redirects(String),
+}
 
 /// A GET to be made.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,7 +58,7 @@ pub struct Answer {
 
 impl Get {
     /// From an action; `pod_ip` is the host unless the action names one.
-    pub fn of(action: &HTTPGetAction, container: &Container, pod_ip: &str) -> Result<Self, String> {
+    pub fn of(action: &HTTPGetAction, container: &Container, pod_ip: &str) -> Result<Self, Error> {
         let host = action.host.clone().filter(|h| !h.is_empty()).unwrap_or_else(|| pod_ip.to_owned());
         let path = action.path.clone().unwrap_or_default();
         let headers = action.http_headers.iter().flatten().map(|h| (h.name.clone(), h.value.clone()));
@@ -60,17 +77,11 @@ impl Get {
     }
 
     /// Makes it, following redirects on the same host.
-    pub async fn send(&self, agent: &str, limit: Duration) -> Result<Answer, String> {
-        let late = || {
-            format!(
-                "Get {:?}: context deadline exceeded (Client.Timeout exceeded while awaiting headers)",
-                self.url()
-            )
-        };
-        tokio::time::timeout(limit, self.follow(agent)).await.map_err(|_| late())?
+    pub async fn send(&self, agent: &str, limit: Duration) -> Result<Answer, Error> {
+        tokio::time::timeout(limit, self.follow(agent)).await.map_err(|_| Error::Timeout(self.url()))?
     }
 
-    async fn follow(&self, agent: &str) -> Result<Answer, String> {
+    async fn follow(&self, agent: &str) -> Result<Answer, Error> {
         let mut get = self.clone();
         for _ in 0..=limits::HTTP_REDIRECTS_MAX {
             let (answer, location) = once(&get, agent).await?;
@@ -81,12 +92,12 @@ impl Get {
                 None => return Ok(answer),
             }
         }
-        Err(format!("Get {:?}: stopped after {} redirects", self.url(), limits::HTTP_REDIRECTS_MAX))
+        Err(Error::Redirects(self.url()))
     }
 }
 
 /// A port given by number or by the name a container gives it.
-pub fn port(port: &IntOrString, container: &Container) -> Result<u16, String> {
+pub fn port(port: &IntOrString, container: &Container) -> Result<u16, Error> {
     let number = match port {
         IntOrString::Int(number) => Some(*number),
         IntOrString::String(name) => {
@@ -96,7 +107,7 @@ pub fn port(port: &IntOrString, container: &Container) -> Result<u16, String> {
     };
     match number.and_then(|n| u16::try_from(n).ok()).filter(|n| *n > 0) {
         Some(number) => Ok(number),
-        None => Err(format!("couldn't find port: {port:?}")),
+        None => Err(Error::Port(port.clone())),
     }
 }
 
@@ -128,28 +139,28 @@ fn redirected(get: &Get, location: &str) -> Option<Get> {
     Some(Get { scheme, port, path, ..get.clone() })
 }
 
-async fn once(get: &Get, agent: &str) -> Result<(Answer, Option<String>), String> {
-    let failed = |e: &dyn std::fmt::Display| format!("Get {:?}: {e}", get.url());
+async fn once(get: &Get, agent: &str) -> Result<(Answer, Option<String>), Error> {
+    let failed = |e| Error::Request(get.url(), e);
     let address = authority(&get.host, get.port);
-    let stream =
-        TcpStream::connect(&address).await.map_err(|e| failed(&format!("dial tcp {address}: {e}")))?;
+    let stream = TcpStream::connect(&address).await.map_err(|e| Error::Dial(get.url(), address, e))?;
     let stream: Box<dyn Stream> = if get.scheme == "https" {
-        let name = ServerName::try_from(get.host.clone()).map_err(|e| failed(&e))?;
+        let name = ServerName::try_from(get.host.clone()).map_err(|e| failed(e.into()))?;
         let connector = tokio_rustls::TlsConnector::from(Arc::new(Trust::insecure_unparsed().anonymous()));
-        Box::new(connector.connect(name, stream).await.map_err(|e| failed(&e))?)
+        Box::new(connector.connect(name, stream).await.map_err(|e| failed(e.into()))?)
     } else {
         Box::new(stream)
     };
-    let request = request(get, agent).map_err(|e| failed(&e))?;
-    let answer =
-        http_client::exchange(stream, request, limits::HTTP_BODY_BYTES_MAX).await.map_err(|e| failed(&e))?;
+    let request = request(get, agent).map_err(|e| failed(e.into()))?;
+    let answer = http_client::exchange(stream, request, limits::HTTP_BODY_BYTES_MAX)
+        .await
+        .map_err(|e| failed(e.into()))?;
     let location = answer.headers.get(header::LOCATION).and_then(|v| v.to_str().ok()).map(ToOwned::to_owned);
     // A body that is too long or breaks off does not change the verdict.
     let body = String::from_utf8_lossy(&answer.body.unwrap_or_default()).into_owned();
     Ok((Answer { code: answer.status.as_u16(), body }, location))
 }
 
-fn request(get: &Get, agent: &str) -> Result<Request<Bytes>, String> {
+fn request(get: &Get, agent: &str) -> http::Result<Request<Bytes>> {
     let mut request = Request::get(&get.path);
     let named = |name: &str| get.headers.iter().any(|(n, _)| n.eq_ignore_ascii_case(name));
     if !named("host") {
@@ -165,7 +176,7 @@ fn request(get: &Get, agent: &str) -> Result<Request<Bytes>, String> {
     for (name, value) in &get.headers {
         request = request.header(name, value);
     }
-    request.body(Bytes::new()).map_err(|e| e.to_string())
+    request.body(Bytes::new())
 }
 
 #[cfg(test)]
@@ -178,8 +189,8 @@ mod tests {
     fn ports_may_be_named() {
         let json = serde_json::json!({"name": "web", "ports": [{"name": "http", "containerPort": 8080}]});
         let container: Container = serde_json::from_value(json).unwrap();
-        assert_eq!(port(&IntOrString::String("http".into()), &container), Ok(8080));
-        assert_eq!(port(&IntOrString::Int(1), &container), Ok(1));
+        assert_eq!(port(&IntOrString::String("http".into()), &container).unwrap(), 8080);
+        assert_eq!(port(&IntOrString::Int(1), &container).unwrap(), 1);
         assert!(port(&IntOrString::String("none".into()), &container).is_err());
         assert!(port(&IntOrString::Int(70_000), &container).is_err());
     }

@@ -5,6 +5,7 @@
 use std::{io, os::unix::fs::MetadataExt, path::Path};
 
 use bytes::Bytes;
+use http::StatusCode;
 use jiff::{SignedDuration, Timestamp};
 use tokio::{
     fs::File,
@@ -12,7 +13,10 @@ use tokio::{
     sync::mpsc,
 };
 
-use super::{find::Log, route::Query};
+use super::{
+    find::{Fault, Log},
+    route::Query,
+};
 use crate::{
     cri::{Kind, Runtime, v1},
     limits,
@@ -44,17 +48,19 @@ pub struct LogOptions {
 
 impl LogOptions {
     /// From query parameters.
-    pub fn parse(query: &Query, now: Timestamp) -> Result<Self, String> {
+    pub fn parse(query: &Query, now: Timestamp) -> Result<Self, Fault> {
+        let invalid =
+            |name: &str, text: &str| Fault::new(StatusCode::BAD_REQUEST, format!("invalid {name}: {text:?}"));
         let number = |name: &str| match query.get(name).filter(|v| !v.is_empty()) {
             None => Ok(None),
-            Some(text) => text.parse::<u64>().map(Some).map_err(|_| format!("invalid {name}: {text:?}")),
+            Some(text) => text.parse::<u64>().map(Some).map_err(|_| invalid(name, text)),
         };
         let since = match (number("sinceSeconds")?, query.get("sinceTime").filter(|v| !v.is_empty())) {
             (Some(seconds), _) => {
                 let span = SignedDuration::from_secs(i64::try_from(seconds).unwrap_or(i64::MAX));
                 Some(now.checked_sub(span).unwrap_or(Timestamp::MIN))
             }
-            (None, Some(text)) => Some(text.parse().map_err(|_| format!("invalid sinceTime: {text:?}"))?),
+            (None, Some(text)) => Some(text.parse().map_err(|_| invalid("sinceTime", text))?),
             (None, None) => None,
         };
         Ok(Self {

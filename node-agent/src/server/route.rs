@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use api::revocation;
 use bytes::Bytes;
-use client::{Informer, Informers, informer::Selection};
+use client::{Informer, Informers, error::chain, informer::Selection};
 use futures::StreamExt;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Full, StreamBody, combinators::UnsyncBoxBody};
@@ -210,8 +210,7 @@ impl Routes {
         container: &str,
         query: &Query,
     ) -> Result<Response<Body>, Fault> {
-        let options = LogOptions::parse(query, self.shared.clock.now())
-            .map_err(|why| Fault::new(StatusCode::BAD_REQUEST, why))?;
+        let options = LogOptions::parse(query, self.shared.clock.now())?;
         let pod = find::pod(&self.shared, &self.pods, namespace, pod, "")?;
         let log = find::log(&self.shared, &pod, container, options.previous).await?;
         let (sender, receiver) = mpsc::channel::<std::io::Result<Bytes>>(limits::LOG_CHUNKS_MAX);
@@ -238,7 +237,7 @@ impl Routes {
         let search = serde_json::from_str(query.get("search").unwrap_or_default())
             .map_err(|why| Fault::new(StatusCode::BAD_REQUEST, format!("invalid search: {why}")))?;
         let failed = |why: String| Fault::new(StatusCode::INTERNAL_SERVER_ERROR, why);
-        let found = archive.search(search).await.map_err(failed)?;
+        let found = archive.search(search).await.map_err(|why| failed(chain(&why)))?;
         let json = serde_json::to_vec(&found).map_err(|why| failed(why.to_string()))?;
         let mut answer = Response::new(full(json));
         answer.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));

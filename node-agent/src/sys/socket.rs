@@ -27,6 +27,11 @@ use super::authority::Connection;
 /// Longest path that a socket's address holds, in bytes.
 const PATH_BYTES_MAX: usize = 107;
 
+/// A failed call to a plugin: the name of the method, and its status.
+#[derive(Debug, thiserror::Error)]
+#[error("{} failed: {}", .0, .1.message())]
+pub struct CallError(pub &'static str, pub Status);
+
 /// A channel that connects when it is first used, and again whenever the connection breaks.
 pub fn channel(socket: &Path) -> Channel {
     let socket = socket.to_owned();
@@ -78,11 +83,11 @@ pub async fn within<T>(
 
 /// The same where only the words of a failure matter. They begin with the name of the call.
 pub async fn ask<T>(
-    name: &str,
+    name: &'static str,
     limit: Duration,
     call: impl Future<Output = Result<Response<T>, Status>>,
-) -> Result<T, String> {
-    within(limit, call).await.map_err(|status| format!("{name} failed: {}", status.message()))
+) -> Result<T, CallError> {
+    within(limit, call).await.map_err(|status| CallError(name, status))
 }
 
 #[cfg(test)]

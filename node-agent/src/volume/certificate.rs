@@ -10,9 +10,12 @@ use aws_lc_rs::signature::Ed25519KeyPair;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use client::{error::chain, refs, typed};
 use jiff::Timestamp;
-use k8s_openapi::api::{
-    certificates::v1::PodCertificateRequest,
-    core::v1::{Pod, PodCertificateProjection, ServiceAccount, Volume},
+use k8s_openapi::{
+    api::{
+        certificates::v1::PodCertificateRequest,
+        core::v1::{Pod, PodCertificateProjection, ServiceAccount, Volume},
+    },
+    apimachinery::pkg::apis::meta::v1::Condition,
 };
 use rcgen::{CertificateParams, DistinguishedName, KeyPair, RsaKeySize};
 use serde_json::json;
@@ -22,6 +25,41 @@ use crate::{events::Events, limits, shared::Shared, spec, sys::clock::after};
 
 /// The name of a volume, and the place of a source in it.
 pub type Place = (String, usize);
+
+/// Why a pod has no current certificate.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum Error {
+    #[error("a pod may have at most {} certificates", limits::POD_CERTIFICATES_MAX)]
+    TooMany,
+    #[error("unknown key type {0:?}")]
+    KeyType(String),
+    #[error("generating a key")]
+    Key(#[source] rcgen::Error),
+    #[error("generating a key")]
+    Ed25519Key(#[from] aws_lc_rs::error::Unspecified),
+    #[error("signing a request")]
+    Sign(#[source] rcgen::Error),
+    #[error("the node is not registered yet")]
+    NoNode,
+    #[error("reading the PodCertificateRequest {0}")]
+    Read(String, #[source] Box<api::Status>),
+    #[error("the signer {0} has not issued the PodCertificateRequest {1} yet")]
+    Pending(String, String),
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+    #[error(transparent)]
+    Api(#[from] client::Error),
+    #[error(transparent)]
+    Encode(#[from] serde_json::Error),
+    #[error(transparent)]
+    Task(#[from] tokio::task::JoinError),
+}
+
+/// The name of a signer, and the condition with which it denied or failed a request.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("the signer {} {} the request: {}: {}", .0, .1.type_.to_lowercase(), .1.reason, .1.message)]
+pub struct Refusal(String, Box<Condition>);
 
 /// A key with its certificates, both in PEM.
 pub struct Issued {
@@ -45,7 +83,7 @@ struct Slot {
     /// The name of the request for that key.
     request: Option<String>,
     /// When a signer that has refused is asked again, and what it said.
-    refused: Option<(Timestamp, String)>,
+    refused: Option<(Timestamp, Refusal)>,
     /// Until when no further warning is recorded.
     quiet_until: Timestamp,
 }
@@ -61,7 +99,7 @@ enum Answer {
     Pending,
     /// The request was deleted.
     Gone,
-    Refused(String),
+    Refused(Refusal),
     Issued {
         chain: String,
         refresh_at: Timestamp,
@@ -70,7 +108,7 @@ enum Answer {
 
 impl Certificates {
     /// Gets the certificates of a volume that are missing or due. One that cannot be replaced stays, and fails nothing.
-    pub async fn refresh(&mut self, shared: &Shared, pod: &Pod, volume: &Volume) -> Result<(), String> {
+    pub async fn refresh(&mut self, shared: &Shared, pod: &Pod, volume: &Volume) -> Result<(), Error> {
         let mut outcome = Ok(());
         let sources = volume.projected.as_ref().and_then(|projected| projected.sources.as_deref());
         for (at, source) in sources.unwrap_or_default().iter().enumerate() {
@@ -78,10 +116,7 @@ impl Certificates {
             let place = (volume.name.clone(), at);
             if !self.0.contains_key(&place) {
                 if self.0.len() >= limits::POD_CERTIFICATES_MAX {
-                    return Err(format!(
-                        "a pod may have at most {} certificates",
-                        limits::POD_CERTIFICATES_MAX
-                    ));
+                    return Err(Error::TooMany);
                 }
                 let dir = super::path(&shared.options.pod_dir(spec::uid(pod)), volume);
                 let issued = mounted(&dir, source, shared.clock.now()).await.map(Arc::new);
@@ -110,7 +145,7 @@ impl Slot {
         shared: &Shared,
         pod: &Pod,
         source: &PodCertificateProjection,
-    ) -> Result<(), String> {
+    ) -> Result<(), Error> {
         let now = shared.clock.now();
         let refresh_at = self.issued.as_ref().map(|issued| issued.refresh_at);
         if refresh_at.is_some_and(|at| at > now) {
@@ -121,7 +156,7 @@ impl Slot {
         let is_late = self.refused.is_some() || after(refresh_at, limits::POD_CERTIFICATE_RETRY) <= now;
         if is_late && self.quiet_until <= now {
             self.quiet_until = after(now, limits::POD_CERTIFICATE_RETRY);
-            Events::new(shared.recorder.clone(), pod).warning("CertificateOverdueForRefresh", why);
+            Events::new(shared.recorder.clone(), pod).warning("CertificateOverdueForRefresh", chain(&why));
         }
         Ok(())
     }
@@ -133,17 +168,15 @@ impl Slot {
         pod: &Pod,
         source: &PodCertificateProjection,
         now: Timestamp,
-    ) -> Result<(), String> {
+    ) -> Result<(), Error> {
         if let Some((_, why)) = self.refused.as_ref().filter(|(until, _)| *until > now) {
-            return Err(why.clone());
+            return Err(why.clone().into());
         }
         let key = match self.key.take() {
             Some(key) => key,
             None => {
                 let key_type = source.key_type.clone();
-                tokio::task::spawn_blocking(move || generate(&key_type))
-                    .await
-                    .map_err(|why| why.to_string())??
+                tokio::task::spawn_blocking(move || generate(&key_type)).await??
             }
         };
         let key = &*self.key.insert(key);
@@ -163,7 +196,7 @@ impl Slot {
                 Answer::Refused(why) => {
                     self.request = None;
                     self.refused = Some((after(now, limits::POD_CERTIFICATE_RETRY), why.clone()));
-                    return Err(why);
+                    return Err(why.into());
                 }
                 Answer::Issued { chain, refresh_at } => {
                     // A node whose clock is far ahead must not ask without pause.
@@ -174,8 +207,7 @@ impl Slot {
                 }
             }
         }
-        let signer = &source.signer_name;
-        Err(format!("the signer {signer} has not issued the PodCertificateRequest {name} yet"))
+        Err(Error::Pending(source.signer_name.clone(), name))
     }
 }
 
@@ -205,7 +237,7 @@ async fn mounted(volume: &Path, source: &PodCertificateProjection, now: Timestam
     Some(Issued { key, chain, refresh_at: now })
 }
 
-fn generate(key_type: &str) -> Result<Key, String> {
+fn generate(key_type: &str) -> Result<Key, Error> {
     let rsa = |size| KeyPair::generate_rsa_for(&rcgen::PKCS_RSA_SHA256, size);
     let key = match key_type {
         "RSA3072" => rsa(RsaKeySize::_3072),
@@ -215,17 +247,16 @@ fn generate(key_type: &str) -> Result<Key, String> {
         "ECDSAP521" => KeyPair::generate_for(&rcgen::PKCS_ECDSA_P521_SHA512),
         "ED25519" => {
             // Version 1 of PKCS #8, because OpenSSL 3.0 cannot read version 2.
-            let document = Ed25519KeyPair::generate().and_then(|key| key.to_pkcs8v1());
-            let document = document.map_err(|why| format!("generating a key: {why}"))?;
+            let document = Ed25519KeyPair::generate().and_then(|key| key.to_pkcs8v1())?;
             let der: &[u8] = document.as_ref();
             KeyPair::try_from(der)
         }
-        other => return Err(format!("unknown key type {other:?}")),
+        other => return Err(Error::KeyType(other.to_owned())),
     };
-    let key = key.map_err(|why| format!("generating a key: {why}"))?;
+    let key = key.map_err(Error::Key)?;
     let mut empty = CertificateParams::default();
     empty.distinguished_name = DistinguishedName::new();
-    let request = empty.serialize_request(&key).map_err(|why| format!("signing a request: {why}"))?;
+    let request = empty.serialize_request(&key).map_err(Error::Sign)?;
     Ok(Key { pem: key.serialize_pem(), request: request.der().to_vec() })
 }
 
@@ -235,14 +266,10 @@ async fn create(
     pod: &Pod,
     source: &PodCertificateProjection,
     key: &Key,
-) -> Result<String, String> {
-    let node = shared.own_node.list().pop().ok_or("the node is not registered yet")?;
+) -> Result<String, Error> {
+    let node = shared.own_node.list().pop().ok_or(Error::NoNode)?;
     let account = spec::of(pod).service_account_name.as_deref().unwrap_or("default");
-    let account = shared
-        .client
-        .get::<ServiceAccount>(spec::namespace(pod), account)
-        .await
-        .map_err(|why| chain(&why))?;
+    let account = shared.client.get::<ServiceAccount>(spec::namespace(pod), account).await?;
     let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": spec::name(pod), "uid": spec::uid(pod)});
     let request = json!({
         "metadata": {"namespace": spec::namespace(pod), "generateName": "req-", "ownerReferences": [owner]},
@@ -256,13 +283,13 @@ async fn create(
             "stubPKCS10Request": STANDARD.encode(&key.request),
         },
     });
-    let request: PodCertificateRequest = serde_json::from_value(request).map_err(|why| why.to_string())?;
-    let created = shared.client.create(&request).await.map_err(|why| chain(&why))?;
+    let request: PodCertificateRequest = serde_json::from_value(request)?;
+    let created = shared.client.create(&request).await?;
     Ok(refs::name(&created).to_owned())
 }
 
 /// It lists, because the authorizer may not know a new request yet and would refuse to get it.
-async fn read(shared: &Shared, pod: &Pod, name: &str) -> Result<Option<PodCertificateRequest>, String> {
+async fn read(shared: &Shared, pod: &Pod, name: &str) -> Result<Option<PodCertificateRequest>, Error> {
     let node = spec::of(pod).node_name.as_deref().unwrap_or_default();
     let scope = Scope {
         resource: typed::resource_of::<PodCertificateRequest>(),
@@ -273,8 +300,8 @@ async fn read(shared: &Shared, pod: &Pod, name: &str) -> Result<Option<PodCertif
         ..ListOptions::default()
     };
     let found = shared.client.objects().list(&scope, &options).await;
-    let found = found.map_err(|why| format!("reading the PodCertificateRequest {name}: {why}"))?;
-    found.items.first().map(|body| typed::decode(body)).transpose().map_err(|why| chain(&why))
+    let found = found.map_err(|why| Error::Read(name.to_owned(), Box::new(why)))?;
+    Ok(found.items.first().map(|body| typed::decode(body)).transpose()?)
 }
 
 /// The API server has checked that an issued certificate is one for the key of its request.
@@ -283,12 +310,8 @@ fn answer(request: Option<PodCertificateRequest>, key: &Key) -> Answer {
         return Answer::Gone;
     };
     let status = request.status.unwrap_or_default();
-    if let Some(refusal) = status.conditions.iter().flatten().find(|one| one.type_ != "Issued") {
-        let (outcome, reason, message) = (refusal.type_.to_lowercase(), &refusal.reason, &refusal.message);
-        return Answer::Refused(format!(
-            "the signer {} {outcome} the request: {reason}: {message}",
-            request.spec.signer_name
-        ));
+    if let Some(refusal) = status.conditions.into_iter().flatten().find(|one| one.type_ != "Issued") {
+        return Answer::Refused(Refusal(request.spec.signer_name, Box::new(refusal)));
     }
     match (status.certificate_chain, status.begin_refresh_at) {
         (Some(chain), Some(refresh_at)) => {

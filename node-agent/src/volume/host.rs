@@ -5,9 +5,11 @@ use std::{
     os::unix::fs::{DirBuilderExt, FileTypeExt, OpenOptionsExt},
 };
 
+use super::Error;
+
 /// Checks (and for the `...OrCreate` types makes) a path of the host.
-pub fn check(path: &str, r#type: &str) -> Result<(), String> {
-    let fault = |what: &str| Err(format!("hostPath type check failed: {path} is not {what}"));
+pub fn check(path: &str, r#type: &str) -> Result<(), Error> {
+    let fault = |what| Err(Error::HostPathMismatch(path.to_owned(), what));
     let meta = fs::metadata(path);
     let kind = meta.as_ref().ok().map(fs::Metadata::file_type);
     match r#type {
@@ -15,12 +17,12 @@ pub fn check(path: &str, r#type: &str) -> Result<(), String> {
         "DirectoryOrCreate" => match kind {
             Some(kind) if kind.is_dir() => Ok(()),
             Some(_) => fault("a directory"),
-            None => make_dir(path).map_err(|e| format!("create {path}: {e}")),
+            None => make_dir(path).map_err(|e| Error::Operation("create", path.into(), e)),
         },
         "FileOrCreate" => match kind {
             Some(kind) if kind.is_file() => Ok(()),
             Some(_) => fault("a file"),
-            None => make_file(path).map_err(|e| format!("create {path}: {e}")),
+            None => make_file(path).map_err(|e| Error::Operation("create", path.into(), e)),
         },
         "Directory" if kind.is_some_and(|k| k.is_dir()) => Ok(()),
         "File" if kind.is_some_and(|k| k.is_file()) => Ok(()),
@@ -32,7 +34,7 @@ pub fn check(path: &str, r#type: &str) -> Result<(), String> {
         "Socket" => fault("a socket file"),
         "CharDevice" => fault("a character device"),
         "BlockDevice" => fault("a block device"),
-        other => Err(format!("{other} is an invalid volume type")),
+        other => Err(Error::HostPathType(other.to_owned())),
     }
 }
 
@@ -60,7 +62,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = |name: &str| dir.path().join(name).to_string_lossy().into_owned();
         assert!(check(&path("none"), "").is_ok());
-        assert!(check(&path("none"), "Directory").unwrap_err().contains("is not a directory"));
+        assert!(check(&path("none"), "Directory").unwrap_err().to_string().contains("is not a directory"));
         check(&path("new/dir"), "DirectoryOrCreate").unwrap();
         check(&path("new/dir"), "Directory").unwrap();
         check(&path("new/file"), "FileOrCreate").unwrap();

@@ -7,6 +7,7 @@
 pub mod atomic;
 pub mod certificate;
 pub mod csi;
+mod error;
 mod fill;
 pub mod host;
 pub mod mounts;
@@ -25,6 +26,7 @@ use api::quantity::Quantity;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{EmptyDirVolumeSource, Pod, Volume};
 
+pub use self::error::{ClaimError, Error, Failure};
 use self::{
     payload::Payload,
     persistent::{Ownership, Source},
@@ -44,15 +46,6 @@ pub struct Credentials {
     pub tokens: token::Tokens,
     /// Keys and certificates.
     pub certificates: certificate::Certificates,
-}
-
-/// One volume that could not be set up.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Failure {
-    /// Its name.
-    pub volume: String,
-    /// Why, in words for an event.
-    pub message: String,
 }
 
 /// What is to be done for one volume; computed without effects.
@@ -92,7 +85,7 @@ pub enum Work {
 
 /// Decides what a volume needs.
 pub fn work(inputs: &payload::Inputs<'_>, volume: &Volume) -> Result<Work, Failure> {
-    let failed = |message: String| Failure { volume: volume.name.clone(), message };
+    let failed = |error: Error| Failure::new(&volume.name, error);
     if let Some(files) = payload::of(inputs, volume) {
         let secret = volume.secret.is_some() || volume.projected.is_some();
         return Ok(Work::Files { files: files.map_err(failed)?, secret });
@@ -118,7 +111,7 @@ pub fn work(inputs: &payload::Inputs<'_>, volume: &Volume) -> Result<Work, Failu
     if let Some(share) = &volume.nfs {
         return Ok(Work::Persistent(persistent::nfs(share, &[])));
     }
-    Err(failed("this kind of volume is not supported by the node agent".into()))
+    Err(failed(Error::Unsupported))
 }
 
 /// The size of an emptyDir in memory: no more than it may have, and no more than the pod may use, or else than the node has.
@@ -133,17 +126,15 @@ fn memory_bytes(facts: &Facts<'_>, empty: &EmptyDirVolumeSource) -> u64 {
 }
 
 /// The size of the pages of an emptyDir: what follows `HugePages` in its medium, such as `-2Mi`, or else the only size that the pod asks for.
-fn page_bytes(pod: &Pod, named: &str) -> Result<u64, String> {
+fn page_bytes(pod: &Pod, named: &str) -> Result<u64, Error> {
     let bytes = |text: &str| u64::try_from(text.parse::<Quantity>().ok()?.units()).ok();
     let asked = resources::huge_pages(pod).into_keys();
     let asked: Vec<u64> = asked.filter_map(|name| bytes(name.strip_prefix(resources::HUGE_PAGES)?)).collect();
     match (named.strip_prefix('-').map(bytes), asked.as_slice()) {
         (None, [only]) => Ok(*only),
         (Some(Some(size)), _) if asked.contains(&size) => Ok(size),
-        (None, [_, _, ..]) => {
-            Err("the medium must name a size, as the pod asks for huge pages of several".into())
-        }
-        _ => Err(format!("the pod does not ask for the huge pages of the medium HugePages{named}")),
+        (None, [_, _, ..]) => Err(Error::AmbiguousPageSize),
+        _ => Err(Error::PageSize(named.to_owned())),
     }
 }
 
@@ -233,13 +224,13 @@ pub async fn set_up(
             let at = path(&pod_dir, volume);
             // Whoever may only read a volume leaves its owners alone.
             let ownership = ownership.filter(|_| !is_read_only(volume));
-            if let Err(message) = set_up_one(&*kernel, &at, work, (group, ownership), now) {
-                failed.get_or_insert(Failure { volume: volume.name.clone(), message });
+            if let Err(error) = set_up_one(&*kernel, &at, work, (group, ownership), now) {
+                failed.get_or_insert(Failure::new(&volume.name, error));
             }
         }
         failed.map_or(Ok(()), Err)
     };
-    let crashed = |_| Failure { volume: String::new(), message: "setting volumes up was interrupted".into() };
+    let crashed = |_| Failure::new("", Error::Interrupted);
     tokio::task::spawn_blocking(all).await.map_err(crashed)?
 }
 
@@ -249,8 +240,8 @@ fn set_up_one(
     work: &Work,
     (group, ownership): (Option<u32>, Option<Ownership>),
     now: Timestamp,
-) -> Result<(), String> {
-    let io = |e: io::Error| format!("{}: {e}", at.display());
+) -> Result<(), Error> {
+    let io = |e| Error::File(at.to_owned(), e);
     match work {
         Work::Files { files, secret } => {
             make_dir(at, 0o755).map_err(io)?;
@@ -306,27 +297,27 @@ fn make_empty(kernel: &dyn Kernel, at: &Path, group: Option<u32>) -> io::Result<
 }
 
 /// Takes all volumes away from a pod that runs no more.
-pub async fn take_away(shared: &Arc<Shared>, pod_uid: &str) -> Result<(), String> {
+pub async fn take_away(shared: &Arc<Shared>, pod_uid: &str) -> Result<(), Error> {
     // First, because the rest would unmount what drivers must.
     csi::unmount::all(shared, pod_uid).await?;
     tear_down(Arc::clone(&shared.kernel), shared.options.pod_dir(pod_uid)).await
 }
 
 /// Unmounts everything of a pod and removes its volumes. Host paths are never touched. Idempotent.
-pub async fn tear_down(kernel: Arc<dyn Kernel>, pod_dir: PathBuf) -> Result<(), String> {
+pub async fn tear_down(kernel: Arc<dyn Kernel>, pod_dir: PathBuf) -> Result<(), Error> {
     let all = move || {
         let volumes = pod_dir.join("volumes");
-        let io = |e: io::Error| format!("{}: {e}", volumes.display());
+        let io = |e| Error::File(volumes.to_owned(), e);
         for point in kernel.mounts_below(&pod_dir).map_err(io)? {
-            kernel.unmount(&point).map_err(|e| format!("unmount {}: {e}", point.display()))?;
+            kernel.unmount(&point).map_err(|e| Error::Operation("unmount", point, e))?;
         }
         // What could not be unmounted must not be deleted from within.
         if let Some(left) = kernel.mounts_below(&pod_dir).map_err(io)?.first() {
-            return Err(format!("{} is still mounted", left.display()));
+            return Err(Error::StillMounted(left.clone()));
         }
         tree::remove(&volumes).map_err(io)
     };
-    tokio::task::spawn_blocking(all).await.map_err(|e| e.to_string())?
+    tokio::task::spawn_blocking(all).await?
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 
 use std::{
     collections::BTreeMap,
+    io,
     os::fd::{AsFd, OwnedFd},
     path::{Path, PathBuf},
 };
@@ -17,6 +18,7 @@ use rustix::{
 
 use super::payload::inside;
 use crate::{
+    budget::{Budget, Exceeded},
     cri::v1,
     env::expand,
     spec,
@@ -25,6 +27,26 @@ use crate::{
 
 /// Images that are there to be mounted, by the name of their volume.
 pub type Images = BTreeMap<String, v1::ImageSpec>;
+
+/// Why a volume cannot be mounted in a container.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum Error {
+    #[error("volume {0:?} does not exist")]
+    NoVolume(String),
+    #[error("device of volume {0:?}")]
+    Device(String, #[source] io::Error),
+    #[error("missing value for {0:?}")]
+    MissingVariable(String),
+    #[error("subPath {0:?} must be relative and may not contain '..'")]
+    InvalidSubPath(String),
+    #[error("subPath {0:?} leads out of its volume")]
+    SubPathEscapes(String),
+    #[error("failed to prepare subPath {0:?}")]
+    PrepareSubPath(String, #[source] io::Error),
+    #[error(transparent)]
+    Budget(#[from] Exceeded),
+}
 
 /// The mounts a container's specification asks for. `variables` is its environment, for `subPathExpr`.
 /// Directories for sub-paths are made here, so this must run after the volumes are set up.
@@ -35,7 +57,7 @@ pub fn of(
     variables: &[(String, String)],
     images: &Images,
     kernel: &dyn Kernel,
-) -> Result<Vec<v1::Mount>, String> {
+) -> Result<Vec<v1::Mount>, Error> {
     let mounts = container.volume_mounts.iter().flatten().enumerate();
     let place = |at: usize| pod_dir.join("subpaths").join(&container.name).join(at.to_string());
     let one = |(at, mount): (usize, &VolumeMount)| match images.get(&mount.name) {
@@ -49,7 +71,7 @@ fn of_image(
     variables: &[(String, String)],
     mount: &VolumeMount,
     image: &v1::ImageSpec,
-) -> Result<v1::Mount, String> {
+) -> Result<v1::Mount, Error> {
     Ok(v1::Mount {
         container_path: absolute(&mount.mount_path),
         image: Some(image.clone()),
@@ -71,10 +93,10 @@ fn one(
     mount: &VolumeMount,
     kernel: &dyn Kernel,
     place: &Path,
-) -> Result<v1::Mount, String> {
+) -> Result<v1::Mount, Error> {
     let volumes = spec::of(pod).volumes.as_deref().unwrap_or(&[]);
     let volume = volumes.iter().find(|v| v.name == mount.name);
-    let volume = volume.ok_or_else(|| format!("volume {:?} does not exist", mount.name))?;
+    let volume = volume.ok_or_else(|| Error::NoVolume(mount.name.clone()))?;
     let root = super::root(pod_dir, volume);
     // Only what the agent keeps may get a pod's SELinux label: other files of the host have theirs for a reason.
     let is_managed = pod_dir.ancestors().nth(2).is_some_and(|agent| root.starts_with(agent));
@@ -102,14 +124,14 @@ fn one(
 }
 
 /// The block devices that a container's specification asks for.
-pub fn devices(pod: &Pod, container: &Container, pod_dir: &Path) -> Result<Vec<v1::Device>, String> {
+pub fn devices(pod: &Pod, container: &Container, pod_dir: &Path) -> Result<Vec<v1::Device>, Error> {
     let volumes = spec::of(pod).volumes.as_deref().unwrap_or(&[]);
     let one = |device: &VolumeDevice| {
         let volume = volumes.iter().find(|volume| volume.name == device.name);
-        let volume = volume.ok_or_else(|| format!("volume {:?} does not exist", device.name))?;
+        let volume = volume.ok_or_else(|| Error::NoVolume(device.name.clone()))?;
         // The runtime asks what is there, and a link is no device.
         let host = super::root(pod_dir, volume).canonicalize();
-        let host = host.map_err(|e| format!("device of volume {:?}: {e}", device.name))?;
+        let host = host.map_err(|e| Error::Device(device.name.clone(), e))?;
         let may = if super::is_read_only(volume) { "r" } else { "mrw" };
         Ok(v1::Device {
             container_path: device.device_path.clone(),
@@ -124,7 +146,7 @@ fn absolute(path: &str) -> String {
     if path.starts_with('/') { path.to_owned() } else { format!("/{path}") }
 }
 
-fn sub_path(variables: &[(String, String)], mount: &VolumeMount) -> Result<Option<String>, String> {
+fn sub_path(variables: &[(String, String)], mount: &VolumeMount) -> Result<Option<String>, Error> {
     let expression = mount.sub_path_expr.as_deref().filter(|s| !s.is_empty());
     let Some(expression) = expression else { return Ok(mount.sub_path.clone().filter(|s| !s.is_empty())) };
     let missing = std::cell::RefCell::new(None);
@@ -139,23 +161,22 @@ fn sub_path(variables: &[(String, String)], mount: &VolumeMount) -> Result<Optio
     let expanded = expand::expand(
         expression,
         lookup,
-        &crate::budget::Budget::new("the subPathExpr", crate::limits::SUB_PATH_BYTES_MAX),
+        &Budget::new("the subPathExpr", crate::limits::SUB_PATH_BYTES_MAX),
     )?;
     match missing.into_inner() {
-        Some(name) => Err(format!("missing value for {name:?}")),
+        Some(name) => Err(Error::MissingVariable(name)),
         None => Ok(Some(expanded)),
     }
 }
 
 /// Opens what a sub-path names, and makes directories where there is nothing. It must not lead out of its volume, also not
 /// through symbolic links, whatever containers that share the volume do with them meanwhile.
-fn open_inside(root: &Path, sub: &str) -> Result<OwnedFd, String> {
-    let failed = |e: std::io::Error| match Errno::from_io_error(&e) {
-        Some(Errno::XDEV | Errno::LOOP) => format!("subPath {sub:?} leads out of its volume"),
-        _ => format!("failed to prepare subPath {sub:?}: {e}"),
+fn open_inside(root: &Path, sub: &str) -> Result<OwnedFd, Error> {
+    let failed = |e: io::Error| match Errno::from_io_error(&e) {
+        Some(Errno::XDEV | Errno::LOOP) => Error::SubPathEscapes(sub.to_owned()),
+        _ => Error::PrepareSubPath(sub.to_owned(), e),
     };
-    let parts =
-        inside(sub).ok_or_else(|| format!("subPath {sub:?} must be relative and may not contain '..'"))?;
+    let parts = inside(sub).ok_or_else(|| Error::InvalidSubPath(sub.to_owned()))?;
     let flags = OFlags::PATH | OFlags::CLOEXEC;
     let root =
         rustix::fs::open(root, flags | OFlags::DIRECTORY, Mode::empty()).map_err(|e| failed(e.into()))?;
@@ -181,8 +202,8 @@ fn open_inside(root: &Path, sub: &str) -> Result<OwnedFd, String> {
 }
 
 /// Shows a sub-path at a place that no container can change, and returns that: by its name in the volume it could be another thing when it is mounted.
-fn pinned(kernel: &dyn Kernel, root: &Path, sub: &str, place: &Path) -> Result<PathBuf, String> {
-    let failed = |e: std::io::Error| format!("failed to prepare subPath {sub:?}: {e}");
+fn pinned(kernel: &dyn Kernel, root: &Path, sub: &str, place: &Path) -> Result<PathBuf, Error> {
+    let failed = |e: io::Error| Error::PrepareSubPath(sub.to_owned(), e);
     let open = open_inside(root, sub)?;
     let is_directory = FileType::from_raw_mode(fstat(&open).map_err(|e| failed(e.into()))?.st_mode).is_dir();
     while kernel.is_mount_point(place).map_err(failed)? {
@@ -296,7 +317,7 @@ mod tests {
         std::fs::create_dir_all(root.join("x")).unwrap();
         std::fs::write(root.join("x/mine"), "").unwrap();
         if let Err(why) = pinned(&Linux, &root, "x", &place) {
-            test_support::skip(&format!("the right to mount ({why})"));
+            test_support::skip(&format!("the right to mount ({})", client::error::chain(&why)));
             return;
         }
         std::fs::rename(root.join("x"), root.join("y")).unwrap();

@@ -13,12 +13,13 @@ use k8s_openapi::api::core::v1::{
 };
 
 use super::{
+    Error,
     certificate::{Issued, Place},
     trust_bundle,
 };
 use crate::{
     budget::Budget,
-    env::{Facts, Sources, field},
+    env::{self, Facts, Sources, field},
     limits, spec,
 };
 
@@ -50,7 +51,7 @@ pub struct TokenAsk {
 
 /// Finds the ClusterTrustBundles with the name or the signer of a source.
 pub type TrustBundles<'a> =
-    dyn Fn(&ClusterTrustBundleProjection) -> Result<Vec<Arc<ClusterTrustBundle>>, String> + 'a;
+    dyn Fn(&ClusterTrustBundleProjection) -> Result<Vec<Arc<ClusterTrustBundle>>, env::Error> + 'a;
 
 /// What a volume is made from.
 pub struct Inputs<'a> {
@@ -82,7 +83,7 @@ fn ask(token: &k8s_openapi::api::core::v1::ServiceAccountTokenProjection) -> Tok
 }
 
 /// The files of a volume; `None` if the volume is not made of files.
-pub fn of(inputs: &Inputs<'_>, volume: &Volume) -> Option<Result<Payload, String>> {
+pub fn of(inputs: &Inputs<'_>, volume: &Volume) -> Option<Result<Payload, Error>> {
     if let Some(source) = &volume.config_map {
         let mode = source.default_mode;
         return Some(config_map(inputs, &source.name, source.items.as_deref(), mode, source.optional));
@@ -97,7 +98,7 @@ pub fn of(inputs: &Inputs<'_>, volume: &Volume) -> Option<Result<Payload, String
     volume.projected.as_ref().map(|source| projected(inputs, &volume.name, source))
 }
 
-fn projected(inputs: &Inputs<'_>, volume: &str, source: &ProjectedVolumeSource) -> Result<Payload, String> {
+fn projected(inputs: &Inputs<'_>, volume: &str, source: &ProjectedVolumeSource) -> Result<Payload, Error> {
     let mode = source.default_mode;
     let mut payload = Payload::new();
     for (at, part) in source.sources.iter().flatten().enumerate() {
@@ -111,7 +112,7 @@ fn projected(inputs: &Inputs<'_>, volume: &str, source: &ProjectedVolumeSource) 
             payload.extend(downward(inputs, from.items.as_deref(), mode)?);
         }
         if let Some(token) = &part.service_account_token {
-            let text = inputs.tokens.get(&ask(token)).ok_or("the service account token is not there yet")?;
+            let text = inputs.tokens.get(&ask(token)).ok_or(Error::NotIssued("service account token"))?;
             payload.extend(credential(inputs, &token.path, text.clone(), mode)?);
         }
         if let Some(from) = &part.cluster_trust_bundle {
@@ -119,10 +120,8 @@ fn projected(inputs: &Inputs<'_>, volume: &str, source: &ProjectedVolumeSource) 
             payload.extend(credential(inputs, &from.path, text, mode)?);
         }
         if let Some(from) = &part.pod_certificate {
-            let issued = inputs
-                .certificates
-                .get(&(volume.to_owned(), at))
-                .ok_or("the certificate is not there yet")?;
+            let issued =
+                inputs.certificates.get(&(volume.to_owned(), at)).ok_or(Error::NotIssued("certificate"))?;
             for (path, text) in [
                 (&from.credential_bundle_path, format!("{}{}", issued.key, issued.chain)),
                 (&from.key_path, issued.key.clone()),
@@ -138,7 +137,7 @@ fn projected(inputs: &Inputs<'_>, volume: &str, source: &ProjectedVolumeSource) 
 }
 
 /// One file that has the mode and owner of a token.
-fn credential(inputs: &Inputs<'_>, path: &str, text: String, mode: Option<i32>) -> Result<Payload, String> {
+fn credential(inputs: &Inputs<'_>, path: &str, text: String, mode: Option<i32>) -> Result<Payload, Error> {
     let (mode, owner) = token_access(inputs.facts.pod, mode);
     let mut file = Payload::new();
     put(inputs, &mut file, path, text.into_bytes(), mode)?;
@@ -164,13 +163,10 @@ fn config_map(
     items: Option<&[KeyToPath]>,
     mode: Option<i32>,
     optional: Option<bool>,
-) -> Result<Payload, String> {
-    let optional = optional.unwrap_or(false);
-    let Some(map) = inputs.sources.config_map(name)? else {
-        return if optional { Ok(Payload::new()) } else { Err(format!("configmap {name:?} not found")) };
-    };
-    let missing = |key: &str| format!("configmap references non-existent config key: {key}");
-    select(inputs, &entries_of_map(&map), items, mode, optional, missing)
+) -> Result<Payload, Error> {
+    let map = env::present(inputs.sources.config_map(name)?, optional, "configmap", name)?;
+    let Some(map) = map else { return Ok(Payload::new()) };
+    select(inputs, &entries_of_map(&map), items, mode, optional == Some(true), Error::ConfigMapKey)
 }
 
 fn entries_of_map(map: &ConfigMap) -> BTreeMap<&str, &[u8]> {
@@ -185,13 +181,10 @@ fn secret(
     items: Option<&[KeyToPath]>,
     mode: Option<i32>,
     optional: Option<bool>,
-) -> Result<Payload, String> {
-    let optional = optional.unwrap_or(false);
-    let Some(secret) = inputs.sources.secret(name)? else {
-        return if optional { Ok(Payload::new()) } else { Err(format!("secret {name:?} not found")) };
-    };
-    let missing = |key: &str| format!("references non-existent secret key: {key}");
-    select(inputs, &entries_of_secret(&secret), items, mode, optional, missing)
+) -> Result<Payload, Error> {
+    let secret = env::present(inputs.sources.secret(name)?, optional, "secret", name)?;
+    let Some(secret) = secret else { return Ok(Payload::new()) };
+    select(inputs, &entries_of_secret(&secret), items, mode, optional == Some(true), Error::SecretKey)
 }
 
 fn entries_of_secret(secret: &Secret) -> BTreeMap<&str, &[u8]> {
@@ -204,8 +197,8 @@ fn select(
     items: Option<&[KeyToPath]>,
     mode: Option<i32>,
     optional: bool,
-    missing: impl Fn(&str) -> String,
-) -> Result<Payload, String> {
+    missing: fn(String) -> Error,
+) -> Result<Payload, Error> {
     let mut payload = Payload::new();
     // Many sources that each take nothing from a large object cost time, too.
     inputs.budget.spend(entries.len() * size_of::<(&str, &[u8])>())?;
@@ -220,7 +213,7 @@ fn select(
                 match entries.get(item.key.as_str()) {
                     Some(data) => put(inputs, &mut payload, &item.path, data.to_vec(), item.mode.or(mode))?,
                     None if optional => {}
-                    None => return Err(missing(&item.key)),
+                    None => return Err(missing(item.key.clone())),
                 }
             }
         }
@@ -232,7 +225,7 @@ fn downward(
     inputs: &Inputs<'_>,
     items: Option<&[DownwardAPIVolumeFile]>,
     mode: Option<i32>,
-) -> Result<Payload, String> {
+) -> Result<Payload, Error> {
     let mut payload = Payload::new();
     let nobody = Container::default();
     for item in items.unwrap_or(&[]) {
@@ -252,10 +245,10 @@ fn put(
     path: &str,
     data: Vec<u8>,
     mode: Option<i32>,
-) -> Result<(), String> {
+) -> Result<(), Error> {
     let inside = inside(path).and_then(|path| path.into_os_string().into_string().ok());
     let Some(inside) = inside.filter(|path| !path.is_empty()) else {
-        return Err(format!("invalid path: {path:?} must be relative and may not contain '..'"));
+        return Err(Error::InvalidPath(path.to_owned()));
     };
     inputs.budget.spend(data.len() + inside.split('/').count() * limits::FILE_BYTES)?;
     let mode = u32::try_from(mode.unwrap_or(MODE_DEFAULT)).unwrap_or(0) & 0o777;
@@ -316,12 +309,12 @@ mod tests {
 
         struct Large;
         impl Sources for Large {
-            fn config_map(&self, _: &str) -> Result<Option<Arc<ConfigMap>>, String> {
+            fn config_map(&self, _: &str) -> Result<Option<Arc<ConfigMap>>, env::Error> {
                 let data = Some([("k".to_owned(), "x".repeat(1 << 20))].into());
                 Ok(Some(Arc::new(ConfigMap { data, ..ConfigMap::default() })))
             }
 
-            fn secret(&self, _: &str) -> Result<Option<Arc<Secret>>, String> {
+            fn secret(&self, _: &str) -> Result<Option<Arc<Secret>>, env::Error> {
                 Ok(None)
             }
         }

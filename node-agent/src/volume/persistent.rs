@@ -12,14 +12,14 @@ use std::{
     sync::Arc,
 };
 
-use client::{Client, Error, refs, volumes};
+use client::{Client, refs, volumes};
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::{
     NFSVolumeSource, Node, PersistentVolume, PersistentVolumeClaim, Pod, Volume,
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{Failure, Work, csi, host, make_dir};
+use super::{ClaimError, Error, Failure, Work, csi, host, make_dir};
 use crate::{limits, shared::Shared, spec, sys::Kernel};
 
 /// The directory, below a pod's volumes, of those that are claims.
@@ -111,7 +111,7 @@ pub async fn works(
     let settled = tokio::task::spawn_blocking(look).await.unwrap_or_default();
     let left = claims.iter().filter(|volume| !settled.contains(&volume.name));
     let works = left.map(|volume| async move {
-        let failed = |message| Failure { volume: volume.name.clone(), message };
+        let failed = |error| Failure::new(&volume.name, error);
         let source = provide(shared, pod, volume, cancel).await;
         (volume.name.clone(), source.map(Work::Persistent).map_err(failed))
     });
@@ -124,13 +124,13 @@ async fn provide(
     pod: &Arc<Pod>,
     volume: &Volume,
     cancel: &CancellationToken,
-) -> Result<Source, String> {
+) -> Result<Source, Error> {
     if let Some(of_driver) = csi::volume::Volume::of_pod(pod, volume) {
         return of_csi(shared, pod, &of_driver, cancel).await;
     }
     let claim = volumes::claim_of(pod, volume).unwrap_or_default();
     let found = tokio::time::timeout(limits::REFERENCE_TIMEOUT, find(shared, pod, volume, &claim)).await;
-    let found = found.map_err(|_| format!("PVC {claim}: timed out waiting for the condition"))??;
+    let found = found.map_err(|_| Error::ClaimTimeout(claim))??;
     match csi::volume::Volume::of_persistent(&found, super::is_read_only(volume)) {
         Some(of_driver) => of_csi(shared, pod, &of_driver, cancel).await,
         None => source(&found, &shared.options.volumes_dir()),
@@ -142,9 +142,9 @@ async fn of_csi(
     pod: &Arc<Pod>,
     volume: &csi::volume::Volume,
     cancel: &CancellationToken,
-) -> Result<Source, String> {
+) -> Result<Source, Error> {
     let given = Box::pin(csi::mount::give(shared, pod, volume, cancel));
-    shared.measurements.storage_operation("volume_mount", "kubernetes.io/csi", given).await
+    Ok(shared.measurements.storage_operation("volume_mount", "kubernetes.io/csi", given).await?)
 }
 
 fn is_settled(kernel: &dyn Kernel, at: &Path) -> bool {
@@ -156,60 +156,54 @@ fn is_settled(kernel: &dyn Kernel, at: &Path) -> bool {
     }
 }
 
-async fn find(shared: &Shared, pod: &Pod, volume: &Volume, name: &str) -> Result<PersistentVolume, String> {
+async fn find(shared: &Shared, pod: &Pod, volume: &Volume, name: &str) -> Result<PersistentVolume, Error> {
     let client: &Client = &shared.client;
     let namespace = spec::namespace(pod);
-    let faulty = |why: String| format!("error processing PVC {namespace}/{name}: {why}");
-    let fetch = |e: Error| format!("failed to fetch PVC from API server: {}", client::error::chain(&e));
-    let claim: PersistentVolumeClaim = client.get(namespace, name).await.map_err(fetch).map_err(faulty)?;
+    let faulty = |why| Error::Claim(namespace.to_owned(), name.to_owned(), why);
+    let claim: PersistentVolumeClaim =
+        client.get(namespace, name).await.map_err(ClaimError::Fetch).map_err(faulty)?;
     if volume.ephemeral.is_some() {
-        volumes::check_owner(&claim, (namespace, spec::name(pod), spec::uid(pod)))?;
+        volumes::check_owner(&claim, (namespace, spec::name(pod), spec::uid(pod)))
+            .map_err(api::selector::Invalid)?;
     }
     let bound = bound_volume(&claim).map_err(faulty)?;
-    let fetch =
-        |e: Error| format!("failed to get PV {bound} from the API server: {}", client::error::chain(&e));
+    let fetch = |e| ClaimError::FetchVolume(bound.to_owned(), e);
     let found: PersistentVolume = client.get("", bound).await.map_err(fetch).map_err(faulty)?;
     check(&found, &claim).map_err(faulty)?;
     if found.spec.as_ref().is_some_and(|spec| spec.node_affinity.is_some()) {
-        let node: Node = client
-            .get("", &shared.options.node_name)
-            .await
-            .map_err(|e| format!("failed to get the node: {}", client::error::chain(&e)))?;
+        let node: Node = client.get("", &shared.options.node_name).await.map_err(Error::FetchNode)?;
         // A pod that names its node has not met the scheduler.
         if !volumes::reaches(&found, spec::labels(&node.metadata)) {
-            return Err("NodeAffinity check failed: no matching NodeSelectorTerms".into());
+            return Err(Error::NodeAffinity);
         }
     }
     Ok(found)
 }
 
 /// The volume that a claim has, if pods may begin to use it.
-fn bound_volume(claim: &PersistentVolumeClaim) -> Result<&str, String> {
+fn bound_volume(claim: &PersistentVolumeClaim) -> Result<&str, ClaimError> {
     if refs::is_terminating(claim) {
-        return Err("PVC is being deleted".into());
+        return Err(ClaimError::Deleting);
     }
     let is_bound = claim.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Bound");
     let name = claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref()).unwrap_or("");
-    if is_bound && !name.is_empty() { Ok(name) } else { Err("PVC is not bound".into()) }
+    if is_bound && !name.is_empty() { Ok(name) } else { Err(ClaimError::NotBound) }
 }
 
-fn check(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Result<(), String> {
-    let name = refs::name(volume);
+fn check(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Result<(), ClaimError> {
+    let name = refs::name(volume).to_owned();
     let reference = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
     match reference.map(|reference| reference.uid.as_deref().unwrap_or("")) {
-        None => Err(format!(
-            "found PV object {name} with nil pv.Spec.ClaimRef indicating it is not yet bound to the claim"
-        )),
-        Some(uid) if uid != refs::uid(claim) => Err(format!(
-            "found PV object {name} with a pv.Spec.ClaimRef.UID {uid} that does not point to the claim {}",
-            refs::uid(claim)
-        )),
+        None => Err(ClaimError::NoClaimRef(name)),
+        Some(uid) if uid != refs::uid(claim) => {
+            Err(ClaimError::OtherClaim(name, uid.to_owned(), refs::uid(claim).to_owned()))
+        }
         Some(_) => Ok(()),
     }
 }
 
 /// What a volume is made of. `ours` is where the agent keeps volumes itself.
-fn source(volume: &PersistentVolume, ours: &Path) -> Result<Source, String> {
+fn source(volume: &PersistentVolume, ours: &Path) -> Result<Source, Error> {
     let spec = volume.spec.clone().unwrap_or_default();
     let is_block = spec.volume_mode.as_deref() == Some("Block");
     let options = spec.mount_options.unwrap_or_default();
@@ -227,12 +221,12 @@ fn source(volume: &PersistentVolume, ours: &Path) -> Result<Source, String> {
         });
     }
     match (spec.host_path, spec.nfs) {
-        _ if is_block => Err("this kind of volume cannot be a block device".into()),
+        _ if is_block => Err(Error::NoBlockMode),
         (Some(host), _) => {
             Ok(Source::Host { path: host.path.into(), r#type: host.type_.unwrap_or_default() })
         }
         (None, Some(share)) => Ok(nfs(&share, &options)),
-        (None, None) => Err("no volume plugin matched".into()),
+        (None, None) => Err(Error::NoPlugin),
     }
 }
 
@@ -242,28 +236,27 @@ pub fn set_up(
     at: &Path,
     source: &Source,
     ownership: Option<Ownership>,
-) -> Result<(), String> {
+) -> Result<(), Error> {
     if is_settled(kernel, at) {
         return Ok(());
     }
-    let io = |e: io::Error| format!("{}: {e}", at.display());
+    let io = |e| Error::File(at.to_owned(), e);
     let target = match source {
         Source::Host { path, r#type } => {
             host::check(&path.to_string_lossy(), r#type)?;
             path
         }
         Source::Directory { path, size_bytes } => {
-            let failed = |e: io::Error| format!("{}: {e}", path.display());
+            let failed = |e| Error::File(path.to_owned(), e);
             if let Some(size_bytes) = size_bytes {
                 // Whoever the pod runs as may write there, but nobody else of this machine may come near.
                 path.parent().map_or(Ok(()), |all| make_dir(all, 0o700)).map_err(failed)?;
                 make_dir(path, 0o777).map_err(failed)?;
                 kernel.limit(path, *size_bytes).map_err(failed)?;
             }
-            let found =
-                fs::metadata(path).map_err(|_| format!("path {:?} does not exist", path.display()))?;
+            let found = fs::metadata(path).map_err(|_| Error::PathMissing(path.clone()))?;
             if !found.is_dir() {
-                return Err(format!("path {:?} is not a directory", path.display()));
+                return Err(Error::NotADirectory(path.clone()));
             }
             give(kernel, path, ownership).map_err(failed)?;
             path
@@ -279,7 +272,7 @@ pub fn set_up(
             }
             make_dir(at, 0o755).map_err(io)?;
             let mounted = kernel.mount_disk(path, fs_type.as_deref(), options, at);
-            mounted.map_err(|e| format!("mount {}: {e}", path.display()))?;
+            mounted.map_err(|e| Error::Operation("mount", path.clone(), e))?;
             // A volume that is mounted counts as set up, so it must not stay mounted with the wrong owners.
             return give(kernel, at, ownership).inspect_err(|_| drop(kernel.unmount(at))).map_err(io);
         }
@@ -289,7 +282,9 @@ pub fn set_up(
         }
         Source::Nfs { share, options } => {
             make_dir(at, 0o755).map_err(io)?;
-            return kernel.mount_nfs(share, options, at).map_err(|e| format!("mount {share}: {e}"));
+            return kernel
+                .mount_nfs(share, options, at)
+                .map_err(|e| Error::Operation("mount", share.into(), e));
         }
     };
     if let Some(parent) = at.parent() {
@@ -333,7 +328,7 @@ mod tests {
     #[test]
     fn a_volume_is_what_its_source_says() {
         let ours = Path::new("/data/volumes");
-        let of = |spec: Value| source(&volume(spec), ours);
+        let of = |spec: Value| source(&volume(spec), ours).map_err(|e| e.to_string());
         let directory = |path: &str, size_bytes| Ok(Source::Directory { path: path.into(), size_bytes });
         let ours_of_1_kib = json!({"capacity": {"storage": "1Ki"}, "local": {"path": "/data/volumes/v"}});
         assert_eq!(of(ours_of_1_kib), directory("/data/volumes/v", Some(1024)));
@@ -365,7 +360,7 @@ mod tests {
                 claim[key] = value.clone();
             }
             let claim: PersistentVolumeClaim = serde_json::from_value(claim).unwrap();
-            bound_volume(&claim).map(str::to_owned)
+            bound_volume(&claim).map(str::to_owned).map_err(|e| e.to_string())
         };
         assert_eq!(of(json!({})), Ok("v".into()));
         assert_eq!(of(json!({"status": {"phase": "Pending"}})), Err("PVC is not bound".into()));
@@ -380,7 +375,9 @@ mod tests {
         let put = |name: &str, size_bytes| {
             let at = dir.path().join("pod/volumes/claim").join(name);
             let source = Source::Directory { path: dir.path().join(name), size_bytes };
-            set_up(&kernel, &at, &source, None).map(|()| fs::read_link(&at).unwrap())
+            set_up(&kernel, &at, &source, None)
+                .map(|()| fs::read_link(&at).unwrap())
+                .map_err(|e| e.to_string())
         };
         assert_eq!(put("new", Some(5)), Ok(dir.path().join("new")));
         assert_eq!(put("new", Some(5)), Ok(dir.path().join("new")));

@@ -10,6 +10,22 @@ use serde_json::{Value, json};
 use super::payload::TokenAsk;
 use crate::{limits, spec, sys::clock::after};
 
+/// Why a pod has no service account token.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum Error {
+    #[error("a pod may have at most {} different tokens", limits::POD_TOKENS_MAX)]
+    TooMany,
+    #[error("failed to fetch token")]
+    Fetch(#[source] Box<Error>),
+    #[error("the answer has no {0}")]
+    Missing(&'static str),
+    #[error(transparent)]
+    Api(#[from] Box<api::Status>),
+    #[error(transparent)]
+    Decode(#[from] serde_json::Error),
+}
+
 /// The tokens of one pod. Lost with the agent, and asked for anew.
 #[derive(Clone, Debug, Default)]
 pub struct Tokens {
@@ -31,13 +47,13 @@ impl Tokens {
         pod: &Pod,
         asks: &[TokenAsk],
         now: Timestamp,
-    ) -> Result<(), String> {
+    ) -> Result<(), Error> {
         for ask in asks {
             if self.held.get(ask).is_some_and(|held| held.renew_at > now) {
                 continue;
             }
             if self.held.len() >= limits::POD_TOKENS_MAX && !self.held.contains_key(ask) {
-                return Err(format!("a pod may have at most {} different tokens", limits::POD_TOKENS_MAX));
+                return Err(Error::TooMany);
             }
             match request(client, pod, ask).await {
                 Ok((text, expires)) => {
@@ -45,7 +61,7 @@ impl Tokens {
                 }
                 Err(why) => match self.held.get_mut(ask) {
                     Some(held) => held.renew_at = after(now, limits::TOKEN_REFRESH_MIN),
-                    None => return Err(format!("failed to fetch token: {why}")),
+                    None => return Err(Error::Fetch(Box::new(why))),
                 },
             }
         }
@@ -75,7 +91,7 @@ pub async fn request(
     client: &client::Client,
     pod: &Pod,
     ask: &TokenAsk,
-) -> Result<(String, Timestamp), String> {
+) -> Result<(String, Timestamp), Error> {
     let account =
         spec::of(pod).service_account_name.as_deref().filter(|n| !n.is_empty()).unwrap_or("default");
     let resource = api::GroupVersionResource::new("", "v1", "serviceaccounts");
@@ -93,11 +109,10 @@ pub async fn request(
         },
     });
     let sent = client.objects().create(&target, body.to_string().into(), client.write_options()).await;
-    let answer: Value =
-        serde_json::from_slice(&sent.map_err(|e| e.to_string())?).map_err(|e| e.to_string())?;
-    let token = answer.pointer("/status/token").and_then(Value::as_str).ok_or("the answer has no token")?;
+    let answer: Value = serde_json::from_slice(&sent.map_err(Box::new)?)?;
+    let token = answer.pointer("/status/token").and_then(Value::as_str).ok_or(Error::Missing("token"))?;
     let expires = answer.pointer("/status/expirationTimestamp").and_then(Value::as_str).unwrap_or("");
-    let expires = expires.parse().map_err(|_| "the answer has no expiration".to_owned())?;
+    let expires = expires.parse().map_err(|_| Error::Missing("expiration"))?;
     Ok((token.to_owned(), expires))
 }
 

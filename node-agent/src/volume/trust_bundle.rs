@@ -4,7 +4,8 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use k8s_openapi::api::{certificates::v1::ClusterTrustBundle, core::v1::ClusterTrustBundleProjection};
 
-use crate::budget::Budget;
+use super::Error;
+use crate::{budget::Budget, env};
 
 /// Each certificate of the selected bundles once, in an order that does not depend on theirs. `bundles` are those with the source's name
 /// or signer. A signer without a label selector selects none.
@@ -12,7 +13,7 @@ pub(super) fn file(
     source: &ClusterTrustBundleProjection,
     bundles: &[Arc<ClusterTrustBundle>],
     budget: &Budget,
-) -> Result<String, String> {
+) -> Result<String, Error> {
     let is_selected = |bundle: &ClusterTrustBundle| {
         let labels = bundle.metadata.labels.as_ref();
         source.name.is_some()
@@ -28,8 +29,8 @@ pub(super) fn file(
     }
     if anchors.is_empty() && source.optional != Some(true) {
         return Err(match &source.name {
-            Some(name) => format!("clustertrustbundle {name:?} not found"),
-            None => "combination of signerName and labelSelector matched zero ClusterTrustBundles".to_owned(),
+            Some(name) => env::Error::NotFound("clustertrustbundle", name.clone()).into(),
+            None => Error::NoTrustBundle,
         });
     }
     Ok(anchors.into_iter().collect())

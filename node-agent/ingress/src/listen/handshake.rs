@@ -63,13 +63,13 @@ pub struct Terminator {
 
 impl Terminator {
     /// Fails only where keys cannot be made.
-    pub fn new() -> Result<Self, String> {
-        let made = key_pair::self_signed("ingress.local").map_err(|why| why.to_string())?;
-        let key = PrivateKeyDer::try_from(made.signing_key.serialize_der())?;
-        let key = any_supported_type(&key).map_err(|why| why.to_string())?;
+    pub fn new() -> io::Result<Self> {
+        let made = key_pair::self_signed("ingress.local").map_err(io::Error::other)?;
+        let key = PrivateKeyDer::try_from(made.signing_key.serialize_der()).map_err(io::Error::other)?;
+        let key = any_supported_type(&key).map_err(io::Error::other)?;
         let fallback = Arc::new(CertifiedKey::new(vec![made.cert.der().clone()], key));
         let builder = ServerConfig::builder_with_provider(Arc::new(default_provider()));
-        let builder = builder.with_safe_default_protocol_versions().map_err(|why| why.to_string())?;
+        let builder = builder.with_safe_default_protocol_versions().map_err(io::Error::other)?;
         let common = builder
             .with_no_client_auth()
             .with_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(&fallback))));

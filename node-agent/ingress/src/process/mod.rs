@@ -7,7 +7,7 @@ mod child;
 mod handover;
 mod supervisor;
 
-use std::{fmt, path::PathBuf, sync::Arc};
+use std::{fmt, io, path::PathBuf, sync::Arc};
 
 pub(crate) use self::supervisor::supervise;
 pub use self::{child::Child, supervisor::kill};
@@ -27,7 +27,7 @@ pub struct Options {
     /// Has its socket. It need not be open to [`USER`].
     pub directory: PathBuf,
     /// Puts the process with this id under its limits.
-    pub confine: Arc<dyn Fn(u32) -> Result<(), String> + Send + Sync>,
+    pub confine: Arc<dyn Fn(u32) -> io::Result<()> + Send + Sync>,
 }
 
 impl fmt::Debug for Options {

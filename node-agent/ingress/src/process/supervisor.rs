@@ -103,7 +103,7 @@ async fn serve_in_child(
         Err(_) => Running::start(directory, &settings, Vec::new()).await?,
     };
     if let Err(why) = (options.confine)(running.pid) {
-        warn!(why, "the ingress proxy runs without a memory limit");
+        warn!(why = client::error::chain(&why), "the ingress proxy runs without a memory limit");
     }
     info!(pid = running.pid, "the ingress proxy runs");
     feed(&mut running.stream, snapshots, metrics).await.inspect_err(|_| running.signal(Signal::KILL))

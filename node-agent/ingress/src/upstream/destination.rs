@@ -68,9 +68,7 @@ impl Destinations {
     pub fn socket(&self, to: SocketAddr, origin: Origin, kind: SockType) -> io::Result<OwnedFd> {
         let is_pod_of_a_test = cfg!(test) && origin == Origin::Addresses && to.ip() == Ipv4Addr::LOCALHOST;
         if !is_pod_of_a_test {
-            let checked = self.0.topology.load().check(to, origin, self.is_local(to.ip().to_canonical())?);
-            checked
-                .map_err(|what| io::Error::new(io::ErrorKind::PermissionDenied, format!("{to} is {what}")))?;
+            self.0.topology.load().check(to, origin, self.is_local(to.ip().to_canonical())?)?;
         }
         let family = if to.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
         let socket = socket(family, kind, SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC, None)?;
@@ -96,8 +94,9 @@ impl Destinations {
 }
 
 impl Topology {
-    /// What a destination is, if it is not allowed.
-    fn check(&self, to: SocketAddr, origin: Origin, is_local: bool) -> Result<(), &'static str> {
+    /// Fails with `PermissionDenied` if the destination is not allowed.
+    fn check(&self, to: SocketAddr, origin: Origin, is_local: bool) -> io::Result<()> {
+        let denied = |what| Err(io::Error::new(io::ErrorKind::PermissionDenied, format!("{to} is {what}")));
         let (address, port) = (to.ip().to_canonical(), to.port());
         let is_in = |ranges: &[IpNet]| ranges.iter().any(|range| range.contains(&address));
         let is_named = matches!(origin, Origin::ExternalName | Origin::AuthenticationUrl);
@@ -113,12 +112,12 @@ impl Topology {
             Origin::Addresses | Origin::ExternalName => false,
         };
         if is_special(address) {
-            Err("a loopback, link-local, multicast or metadata address")
+            denied("a loopback, link-local, multicast or metadata address")
         } else if is_in(&self.service_cidrs) || is_named && is_in(&self.pod_cidrs) {
-            Err("in the cluster, and reached only by its Service")
+            denied("in the cluster, and reached only by its Service")
         } else if is_node && !is_open_on_nodes || is_reserved && (is_node || is_named) {
             // A name may also lead to a server, which is no node.
-            Err("a service of a node")
+            denied("a service of a node")
         } else {
             Ok(())
         }

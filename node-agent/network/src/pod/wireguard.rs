@@ -182,11 +182,8 @@ pub async fn ensure(base: &'static str, pod_cidrs: Vec<IpNet>, link_mtu: Option<
         let name = device_name(base);
         if links::find(&handle, &name).await?.is_none()
             && let Err(refusal) = handle.link().add(LinkWireguard::new(&name).build()).execute().await
-            && let Err(why) = start_in_user_space(&name).await
         {
-            return Err(Error::Invalid(format!(
-                "the kernel makes no WireGuard device ({refusal}), and wireguard-go {why}: load the module wireguard, or install wireguard-go"
-            )));
+            start_in_user_space(&name, refusal).await?;
         }
         let index = links::require(&handle, &name).await?;
         let mtu = link_mtu.unwrap_or(USUAL_MTU).saturating_sub(OVERHEAD);
@@ -201,18 +198,21 @@ pub async fn ensure(base: &'static str, pod_cidrs: Vec<IpNet>, link_mtu: Option<
     .await
 }
 
-/// The program goes into the background by itself, and ends when its device is deleted. An error continues a sentence about it.
-async fn start_in_user_space(name: &str) -> std::result::Result<(), String> {
+/// The program goes into the background by itself, and ends when its device is deleted. `refusal` is the kernel's error.
+async fn start_in_user_space(name: &str, refusal: rtnetlink::Error) -> Result<()> {
     let mut command = Command::new("wireguard-go");
     // In a process group of its own, it does not get the signals that end the agent.
     command.arg(name).process_group(0);
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true);
-    match timeout(limits::LOAD_TIMEOUT, command.status()).await {
-        Ok(Ok(status)) if status.success() => Ok(()),
-        Ok(Ok(status)) => Err(format!("has failed ({status}; it needs /dev/net/tun)")),
-        Ok(Err(why)) => Err(format!("cannot be run ({why})")),
-        Err(_) => Err("does not return".to_owned()),
-    }
+    let why = match timeout(limits::LOAD_TIMEOUT, command.status()).await {
+        Ok(Ok(status)) if status.success() => return Ok(()),
+        Ok(Ok(status)) => format!("has failed ({status}; it needs /dev/net/tun)"),
+        Ok(Err(why)) => format!("cannot be run ({why})"),
+        Err(_) => "does not return".to_owned(),
+    };
+    Err(Error::Invalid(format!(
+        "the kernel makes no WireGuard device ({refusal}), and wireguard-go {why}: load the module wireguard, or install wireguard-go"
+    )))
 }
 
 /// Keys go through standard input, where other users cannot see them.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
@@ -98,17 +99,17 @@ impl Registry {
     }
 }
 
-fn read(path: &Path) -> std::result::Result<Spec, String> {
-    let metadata = fs::metadata(path).map_err(|error| error.to_string())?;
+fn read(path: &Path) -> io::Result<Spec> {
+    let metadata = fs::metadata(path)?;
     if !metadata.is_file() || metadata.len() > CDI_SPEC_BYTES_MAX {
-        return Err(format!("it is no file of at most {CDI_SPEC_BYTES_MAX} bytes"));
+        return Err(io::Error::other(format!("it is no file of at most {CDI_SPEC_BYTES_MAX} bytes")));
     }
-    let bytes = fs::read(path).map_err(|error| error.to_string())?;
+    let bytes = fs::read(path)?;
     if path.extension().is_some_and(|end| end == "json") {
-        return serde_json::from_slice(&bytes).map_err(|error| error.to_string());
+        return serde_json::from_slice(&bytes).map_err(io::Error::other);
     }
     let options = serde_saphyr::options! { legacy_octal_numbers: true };
-    serde_saphyr::from_slice_with_options(&bytes, options).map_err(|error| error.to_string())
+    serde_saphyr::from_slice_with_options(&bytes, options).map_err(io::Error::other)
 }
 
 #[cfg(test)]

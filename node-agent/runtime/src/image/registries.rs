@@ -114,9 +114,11 @@ impl File {
             found.find(|(_, text)| !text.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound));
         let Some((path, text)) = found else { return Ok(Arc::default()) };
         let mut last_valid = self.last_valid.lock();
-        match text.map_err(|error| error.to_string()).and_then(|text| Registries::parse(&text)) {
+        match text.map_err(Error::system("reading it")).and_then(|text| Registries::parse(&text)) {
             Ok(registries) => *last_valid = Some(Arc::new(registries)),
-            Err(error) => tracing::error!(path = %path.display(), error, "the registries file is not valid"),
+            Err(error) => {
+                tracing::error!(path = %path.display(), error = error.chain(), "the registries file is not valid")
+            }
         }
         let invalid = || Error::State(format!("{} is not valid; the node's log says why", path.display()));
         last_valid.clone().ok_or_else(invalid)
@@ -124,17 +126,18 @@ impl File {
 }
 
 impl Registries {
-    fn parse(text: &str) -> std::result::Result<Self, String> {
+    fn parse(text: &str) -> Result<Self> {
         // The lines after the first quote the file, with its passwords.
-        let parsed: Option<Self> = serde_saphyr::from_str(text)
-            .map_err(|error| error.to_string().lines().next().unwrap_or_default().to_string())?;
+        let parsed: Option<Self> = serde_saphyr::from_str(text).map_err(|error| {
+            Error::Invalid(error.to_string().lines().next().unwrap_or_default().to_string())
+        })?;
         let registries = parsed.unwrap_or_default();
         for mirror in registries.mirrors.values().flatten() {
             if let Some(wrong) = mirror.endpoint.iter().find(|text| api_root(text).is_none()) {
-                return Err(format!("the endpoint {wrong:?} is no URL of HTTP or HTTPS"));
+                return Err(Error::Invalid(format!("the endpoint {wrong:?} is no URL of HTTP or HTTPS")));
             }
             if let Some(error) = mirror.rewrite.keys().find_map(|pattern| Regex::new(pattern).err()) {
-                return Err(error.to_string());
+                return Err(Error::Invalid(error.to_string()));
             }
         }
         Ok(registries)

@@ -16,6 +16,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
+use nix::errno::Errno;
 use nix::sys::signal::{SigHandler, Signal, signal};
 use nix::unistd::{ForkResult, dup2_stderr, dup2_stdin, dup2_stdout, fork};
 use rustix::process::Pid;
@@ -37,8 +38,8 @@ pub const ERRORS_FILE: &str = "shim.err";
 const ALLOCATOR: (&str, &str) =
     ("MALLOC_CONF", "background_thread:false,narenas:1,dirty_decay_ms:0,muzzy_decay_ms:0");
 
-/// A process id, or why there is no shim.
-type Answer = std::result::Result<i32, String>;
+/// A process id, or the `errno` of the failed fork.
+type Answer = std::result::Result<i32, i32>;
 
 /// The runtime's side. The process is started for the first shim, and again if it has ended.
 #[derive(Debug, Default)]
@@ -61,7 +62,8 @@ impl Template {
             let mut running = alive.map_or_else(|| Running::start(command, config), Ok)?;
             let answer = running.ask(config).await.map_err(Error::system("asking for a shim"))?;
             *slot = Some(running);
-            let pid = answer.map_err(|why| Error::Shim(format!("forking a shim: {why}")))?;
+            let pid =
+                answer.map_err(|errno| Error::Shim(format!("forking a shim: {}", Errno::from_raw(errno))))?;
             Pid::from_raw(pid).ok_or_else(|| Error::Shim("the shim has no process".into()))
         };
         let forked = tokio::time::timeout(SHIM_START_TIMEOUT, forked).await;
@@ -131,7 +133,7 @@ pub(super) fn serve(padding: &str) -> Result<Option<PathBuf>> {
                 return Ok(Some(config));
             }
             Ok(ForkResult::Parent { child }) => Ok(child.as_raw()),
-            Err(error) => Err(error.to_string()),
+            Err(error) => Err(error as i32),
         };
         let answer = serde_json::to_string(&answer).map_err(Error::parse("answer of the template"))?;
         writeln!(io::stdout(), "{answer}").map_err(Error::system("answering the runtime"))?;

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use client::error::chain;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use tokio::task::{Id, JoinError};
@@ -122,7 +123,7 @@ impl Worker {
                 self.reject("VolumeAttachmentLimitExceeded", &why);
             }
             Outcome::Unprepared(why) => {
-                let text = format!("Failed to prepare dynamic resources: {why}");
+                let text = format!("Failed to prepare dynamic resources: {}", chain(&why));
                 self.events().warning("FailedPrepareDynamicResources", text);
                 self.memory.sandbox_due = Some(self.retry_at("sandbox"));
             }
@@ -136,7 +137,7 @@ impl Worker {
             Outcome::TornDown(Ok(())) => self.memory.torn_down = true,
             Outcome::TornDown(Err(why)) => {
                 self.memory.teardown_due = Some(self.retry_at("teardown"));
-                self.events().warning("FailedKillPod", format!("error killing pod: {why}"));
+                self.events().warning("FailedKillPod", format!("error killing pod: {}", chain(&why)));
             }
             Outcome::Deleted(outcome) => {
                 let now = self.shared.clock.now();
@@ -144,11 +145,7 @@ impl Worker {
                 let wait = self.setups.delay("delete").clamp(limits::DELETE_RETRY, limits::DELETE_RETRY_MAX);
                 self.memory.delete_due = Some(after(now, wait));
                 if let Err(error) = outcome {
-                    warn!(
-                        pod = spec::full_name(&self.pod),
-                        error = client::error::chain(&error),
-                        "not deleted yet"
-                    );
+                    warn!(pod = spec::full_name(&self.pod), error = chain(&error), "not deleted yet");
                 }
             }
             Outcome::Killed(Ok(())) | Outcome::Removed(Ok(())) => {}
@@ -184,9 +181,7 @@ impl Worker {
             // Nobody waits for them any more.
             Err(_) if self.cancel.is_cancelled() => {}
             Err(failure) => {
-                let text =
-                    format!("MountVolume.SetUp failed for volume {:?} : {}", failure.volume, failure.message);
-                self.events().warning("FailedMount", text);
+                self.events().warning("FailedMount", chain(&failure));
                 self.memory.volumes_due = Some(self.retry_at("volumes"));
             }
         }

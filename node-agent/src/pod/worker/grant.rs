@@ -125,7 +125,7 @@ impl Worker {
         }
     }
 
-    pub(super) fn take_resize(&mut self, outcome: Result<Applied, String>) {
+    pub(super) fn take_resize(&mut self, outcome: Result<Applied, resize::Error>) {
         match outcome {
             Ok(applied) => {
                 self.record.applied.extend(applied);
@@ -137,7 +137,8 @@ impl Worker {
                 self.setups.reset("resize");
                 self.events().normal("ResizeCompleted", resize::summary(&self.pod, "completed", None));
             }
-            Err(why) => {
+            Err(error) => {
+                let why = client::error::chain(&error);
                 self.memory.resize.pod_limits_due = self.record.pod_limits_due;
                 self.memory.resize.due = Some(self.retry_at("resize"));
                 if self.memory.resize.error.as_ref() != Some(&why) {

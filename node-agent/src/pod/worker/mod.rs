@@ -27,14 +27,15 @@ use tracing::{info, warn};
 use super::{
     allocation::Record,
     backoff::Retries,
+    error::TearDownError,
     events::Events,
     observed::{Observed, State},
     plan::{self, Context, Files, Key, Memory, Plan, Stop},
-    resize::Applied,
+    resize::{self, Applied},
     start, status,
 };
 use crate::{
-    cri, device, limits, measurements, probe,
+    cri, device, dra, limits, measurements, probe,
     references::{self, Hold},
     shared::Shared,
     spec,
@@ -58,7 +59,7 @@ pub(super) enum Outcome {
     /// The node has no room to attach these volumes.
     OverAttachmentLimit(Vec<String>),
     /// The ResourceClaims could not be prepared, so there is no sandbox.
-    Unprepared(String),
+    Unprepared(dra::Error),
     /// A sandbox was created.
     Sandbox(cri::Result<()>),
     /// A sandbox was stopped.
@@ -68,13 +69,13 @@ pub(super) enum Outcome {
     /// A container was stopped.
     Killed(cri::Result<()>),
     /// Limits were changed.
-    Resized(Result<Applied, String>),
+    Resized(Result<Applied, resize::Error>),
     /// Something dead was removed.
     Removed(cri::Result<()>),
     /// The pod's files were removed as far as that was possible.
     Discarded,
     /// Everything outside the runtime is gone.
-    TornDown(Result<(), String>),
+    TornDown(Result<(), TearDownError>),
     /// The API was told that the pod is gone.
     Deleted(Result<(), client::Error>),
 }

@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 
-use client::attachments;
+use client::{attachments, error::chain};
 use k8s_openapi::api::{core::v1::Node, storage::v1::VolumeAttachment};
 use tracing::warn;
 
@@ -13,12 +13,31 @@ use crate::{limits, shared::Shared};
 /// What a driver said when it attached a volume.
 pub type Context = HashMap<String, String>;
 
+/// Why a volume does not count as attached.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum Error {
+    #[error("volume {0} has not yet been added to the list of VolumesInUse in the node's volume status")]
+    NotInUse(String),
+    #[error("volume not attached according to node status")]
+    NotAnnounced,
+    #[error("volume {0} has GET error for volume attachment {1}")]
+    Fetch(String, String, #[source] client::Error),
+    #[error("volume attachment is being deleted")]
+    Deleting,
+    #[error("volume {0} is not attached for volume attachment {1}")]
+    Pending(String, String),
+    /// The `attachError` in the status of the VolumeAttachment.
+    #[error("{0}")]
+    Attacher(String),
+    #[error(transparent)]
+    Api(#[from] client::Error),
+}
+
 /// Waits for a volume whose use is written down already.
-pub async fn wait(shared: &Shared, volume: &Volume) -> Result<Context, String> {
+pub async fn wait(shared: &Shared, volume: &Volume) -> Result<Context, Error> {
     let name = attachments::volume_name(&volume.driver, &volume.handle);
-    let mut last = format!(
-        "volume {name} has not yet been added to the list of VolumesInUse in the node's volume status"
-    );
+    let mut last = Error::NotInUse(name.clone());
     let attached = async {
         let mut reported = shared.csi.reported.subscribe();
         shared.csi.changed.notify_one();
@@ -39,30 +58,26 @@ pub async fn wait(shared: &Shared, volume: &Volume) -> Result<Context, String> {
 }
 
 /// What a driver said of a volume that is here.
-pub async fn look(shared: &Shared, volume: &Volume) -> Result<Context, String> {
+pub async fn look(shared: &Shared, volume: &Volume) -> Result<Context, Error> {
     let name = attachments::volume_name(&volume.driver, &volume.handle);
     let node = &shared.options.node_name;
-    let words = |e: client::Error| client::error::chain(&e);
-    let object: Node = shared.client.get("", node).await.map_err(words)?;
+    let object: Node = shared.client.get("", node).await?;
     // Before the control plane takes a volume away it says so there. What it finds in use after that, it leaves.
     if !attachments::is_announced(&object, &name) {
-        return Err("volume not attached according to node status".into());
+        return Err(Error::NotAnnounced);
     }
     let id = attachments::attachment_name(&volume.driver, &volume.handle, node);
     let found = shared.client.get::<VolumeAttachment>("", &id).await;
-    let found = found.map_err(|e| {
-        format!("volume {} has GET error for volume attachment {id}: {}", volume.handle, words(e))
-    })?;
+    let found = found.map_err(|e| Error::Fetch(volume.handle.clone(), id.clone(), e))?;
     if found.metadata.deletion_timestamp.is_some() {
-        return Err("volume attachment is being deleted".into());
+        return Err(Error::Deleting);
     }
     let status = found.status.unwrap_or_default();
     if status.attached {
         return Ok(status.attachment_metadata.into_iter().flatten().collect());
     }
     let failed = status.attach_error.and_then(|error| error.message);
-    Err(failed
-        .unwrap_or_else(|| format!("volume {} is not attached for volume attachment {id}", volume.handle)))
+    Err(failed.map_or_else(|| Error::Pending(volume.handle.clone(), id), Error::Attacher))
 }
 
 /// The volumes of a pod that cannot be attached because the node has as many as it can take. Their drivers are asked for the limit again, so that
@@ -83,7 +98,7 @@ pub async fn over_limit(shared: &Shared, uid: &str) -> Vec<String> {
             found.and_then(|found| found.status.filter(|status| !status.attached)?.attach_error?.error_code);
         if code == Some(tonic::Code::ResourceExhausted as i32) {
             if let Err(error) = registration::refresh_limit(shared, &driver).await {
-                warn!(driver, error, "the volume limit of a CSI driver may be out of date");
+                warn!(driver, error = chain(&error), "the volume limit of a CSI driver may be out of date");
             }
             volumes.push(name);
         }

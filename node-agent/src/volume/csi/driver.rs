@@ -19,13 +19,6 @@ pub struct Error {
     pub is_infeasible: bool,
 }
 
-/// What kept us from asking the driver.
-impl From<String> for Error {
-    fn from(message: String) -> Self {
-        Self { message, is_final: true, is_infeasible: false }
-    }
-}
-
 impl From<Status> for Error {
     fn from(status: Status) -> Self {
         let goes_on = [

@@ -24,6 +24,7 @@
 
 pub mod attachment;
 pub mod driver;
+mod error;
 pub mod layout;
 pub mod mount;
 pub mod node;
@@ -47,6 +48,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, OwnedSemaphorePermit, watch};
 use tracing::warn;
 
+pub use self::error::Error;
 use self::{driver::Driver, layout::Layout, record::Record, upkeep::Usages, volume::Volume};
 use crate::{keyed_mutex::KeyedMutex, limits};
 
@@ -108,13 +110,13 @@ impl Drivers {
     }
 
     /// A driver that has registered.
-    fn find(&self, name: &str) -> Result<Driver, String> {
+    fn find(&self, name: &str) -> Result<Driver, Error> {
         let found = self.registered.borrow().get(name).map(|registered| registered.driver.clone());
-        found.ok_or_else(|| format!("driver name {name} not found in the list of registered CSI drivers"))
+        found.ok_or_else(|| Error::NotRegistered(name.to_owned()))
     }
 
     /// The same for a pod that starts: drivers start with the node, too.
-    async fn wait_for(&self, name: &str) -> Result<Driver, String> {
+    async fn wait_for(&self, name: &str) -> Result<Driver, Error> {
         let mut registered = self.registered.subscribe();
         let is_there = registered.wait_for(|all| all.contains_key(name));
         // Whether it came or the time is over shows now.
@@ -123,9 +125,9 @@ impl Drivers {
     }
 
     /// What the API says of a driver.
-    async fn object(&self, name: &str) -> Result<Option<Arc<CSIDriver>>, String> {
+    async fn object(&self, name: &str) -> Result<Option<Arc<CSIDriver>>, Error> {
         let synced = tokio::time::timeout(limits::REFERENCE_TIMEOUT, self.objects.wait_synced()).await;
-        synced.map_err(|_| "timed out waiting for CSIDriver informer cache to sync".to_owned())?;
+        synced.map_err(|_| Error::NotSynced)?;
         Ok(self.objects.find("", name))
     }
 

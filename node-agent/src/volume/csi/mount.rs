@@ -4,7 +4,7 @@ use std::{
     collections::{BTreeMap, HashMap},
     fs, io,
     os::unix::fs::DirBuilderExt,
-    path::{Path, PathBuf},
+    path::Path,
     sync::Arc,
 };
 
@@ -21,8 +21,8 @@ use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    attachment,
-    driver::{Capabilities, Driver, Error},
+    Error, attachment,
+    driver::{Capabilities, Driver},
     key,
     record::{self, Record},
     volume::{Lifecycle, Mode, Volume},
@@ -42,7 +42,7 @@ pub async fn give(
     pod: &Arc<Pod>,
     volume: &Volume,
     cancel: &CancellationToken,
-) -> Result<Source, String> {
+) -> Result<Source, Error> {
     let steps = Steps { shared, pod, volume };
     let object = shared.csi.object(&volume.driver).await?;
     volume.check(object.as_deref())?;
@@ -57,7 +57,7 @@ pub async fn give(
     let context = if must_attach {
         // A pod that stops need not wait for that. What follows must not be broken off.
         let waited = cancel.run_until_cancelled(attachment::wait(shared, volume)).await;
-        waited.ok_or("the pod is to stop")??
+        waited.ok_or(Error::Cancelled)??
     } else {
         attachment::Context::new()
     };
@@ -71,22 +71,20 @@ pub async fn give(
 }
 
 /// The scheduler sees to this too, but a pod that names its node has not met it.
-async fn refuse_second_pod(shared: &Shared, pod: &Pod, volume: &Volume) -> Result<(), String> {
+async fn refuse_second_pod(shared: &Shared, pod: &Pod, volume: &Volume) -> Result<(), Error> {
     if !volume.access_modes.iter().any(|mode| mode == "ReadWriteOncePod") {
         return Ok(());
     }
-    let records = shared.csi.records().await.map_err(|e| e.to_string())?;
+    let records = shared.csi.records().await?;
     let mut others = records.iter().filter(|(uid, record)| uid != spec::uid(pod) && record.is_asked);
     if others.any(|(_, record)| record.driver == volume.driver && record.handle == volume.handle) {
-        return Err(
-            "volume uses the ReadWriteOncePod access mode and is already in use by another pod".into()
-        );
+        return Err(Error::InUse);
     }
     Ok(())
 }
 
 /// Gives a volume to a pod that has it. Whoever calls has the volume's turn.
-pub async fn again(shared: &Shared, pod: &Arc<Pod>, volume: &Volume, driver: &Driver) -> Result<(), String> {
+pub async fn again(shared: &Shared, pod: &Arc<Pod>, volume: &Volume, driver: &Driver) -> Result<(), Error> {
     let object = shared.csi.object(&volume.driver).await?;
     let is_attached =
         volume.lifecycle == Lifecycle::Persistent && attachments::are_attached(object.as_deref());
@@ -101,9 +99,8 @@ pub async fn expand(
     pod: &Arc<Pod>,
     found: &PersistentVolume,
     driver: &Driver,
-) -> Result<(), super::driver::Error> {
-    let volume =
-        Volume::of_persistent(found, false).ok_or_else(|| "it is no volume of a driver".to_owned())?;
+) -> Result<(), Error> {
+    let volume = Volume::of_persistent(found, false).ok_or(Error::NotCsi)?;
     let capabilities = driver.capabilities().await?;
     let steps = Steps { shared, pod, volume: &volume };
     let layout = shared.csi.layout();
@@ -120,7 +117,7 @@ pub async fn expand(
         volume_capability: Some(volume.capability(capabilities, None)),
         secrets: steps.secrets(volume.expand_secret.as_ref(), "NodeExpandSecretRef").await?,
     };
-    driver.expand(request).await.map(|_| ())
+    driver.expand(request).await.map(drop).map_err(Error::Driver)
 }
 
 struct Steps<'a> {
@@ -130,16 +127,15 @@ struct Steps<'a> {
 }
 
 impl Steps<'_> {
-    fn is_asked(&self) -> Result<bool, String> {
-        let known = record::of_pod(self.shared.csi.layout(), spec::uid(self.pod));
-        let known = known.map_err(|e| format!("failed to read volume info data: {e}"))?;
+    fn is_asked(&self) -> Result<bool, Error> {
+        let known =
+            record::of_pod(self.shared.csi.layout(), spec::uid(self.pod)).map_err(Error::ReadRecord)?;
         Ok(known.iter().any(|record| record.name == self.volume.name && record.is_asked))
     }
 
     /// From here on the volume is taken away when the pod ends, whatever happens.
-    fn write_down(&self, record: &Record) -> Result<(), String> {
-        let saved = record.save(self.shared.csi.layout(), spec::uid(self.pod));
-        saved.map_err(|e| format!("failed to save volume info data: {e}"))
+    fn write_down(&self, record: &Record) -> Result<(), Error> {
+        record.save(self.shared.csi.layout(), spec::uid(self.pod)).map_err(Error::SaveRecord)
     }
 
     async fn run(
@@ -147,9 +143,8 @@ impl Steps<'_> {
         driver: &Driver,
         object: Option<&CSIDriver>,
         publish_context: attachment::Context,
-    ) -> Result<Source, String> {
-        let words = |e: Error| e.to_string();
-        let capabilities = driver.capabilities().await.map_err(words)?;
+    ) -> Result<Source, Error> {
+        let capabilities = driver.capabilities().await?;
         let is_staged = capabilities.stage && self.volume.lifecycle == Lifecycle::Persistent;
         if is_staged {
             self.stage(driver, capabilities, publish_context.clone()).await?;
@@ -177,7 +172,7 @@ impl Steps<'_> {
             secrets,
             volume_context,
         };
-        driver.publish(request).await.map_err(words)?;
+        driver.publish(request).await?;
         Ok(match self.volume.mode {
             Mode::Block => Source::Device(target),
             Mode::Filesystem if self.volume.is_owned_by_group(object, capabilities) => {
@@ -192,7 +187,7 @@ impl Steps<'_> {
         driver: &Driver,
         capabilities: Capabilities,
         publish_context: attachment::Context,
-    ) -> Result<(), String> {
+    ) -> Result<(), Error> {
         let key = key(self.volume);
         if self.shared.csi.staged.lock().contains(&key) {
             return Ok(());
@@ -208,7 +203,7 @@ impl Steps<'_> {
             secrets: self.secrets(self.volume.stage_secret.as_ref(), "NodeStageSecretRef").await?,
             volume_context: self.volume.attributes.clone(),
         };
-        driver.stage(request).await.map_err(|e| e.to_string())?;
+        driver.stage(request).await?;
         self.shared.csi.staged.lock().insert(key);
         Ok(())
     }
@@ -221,23 +216,21 @@ impl Steps<'_> {
     async fn secrets(
         &self,
         reference: Option<&SecretReference>,
-        role: &str,
-    ) -> Result<HashMap<String, String>, String> {
+        role: &'static str,
+    ) -> Result<HashMap<String, String>, Error> {
         let Some(reference) = reference else { return Ok(HashMap::new()) };
         let text = |text: &Option<String>| text.clone().unwrap_or_default();
         let (namespace, name) = (text(&reference.namespace), text(&reference.name));
         let found = self.shared.client.get::<Secret>(&namespace, &name).await;
-        let secret = found.map_err(|e| {
-            format!("fetching {role} {namespace}/{name} failed: {}", client::error::chain(&e))
-        })?;
+        let secret = found.map_err(|e| Error::FetchSecret(role, namespace.clone(), name.clone(), e))?;
         let text = |bytes: Vec<u8>| {
-            String::from_utf8(bytes).map_err(|_| format!("{role} {namespace}/{name}: not UTF-8"))
+            String::from_utf8(bytes).map_err(|_| Error::BinarySecret(role, namespace.clone(), name.clone()))
         };
         secret.data.into_iter().flatten().map(|(key, value)| Ok((key, text(value.0)?))).collect()
     }
 
     /// Tokens of the pod's service account, if the driver wants some, and whether it wants them among the secrets.
-    async fn tokens(&self, object: Option<&CSIDriver>) -> Result<Option<(String, bool)>, String> {
+    async fn tokens(&self, object: Option<&CSIDriver>) -> Result<Option<(String, bool)>, Error> {
         let Some(driver) = object else { return Ok(None) };
         let wanted = driver.spec.token_requests.as_deref().unwrap_or_default();
         if wanted.is_empty() {
@@ -257,12 +250,12 @@ impl Steps<'_> {
     }
 }
 
-fn make_parent(path: &Path) -> Result<(), String> {
+fn make_parent(path: &Path) -> Result<(), Error> {
     path.parent().map_or(Ok(()), make_dir)
 }
 
 /// For drivers and for us only: volumes have owners of their own.
-fn make_dir(path: &Path) -> Result<(), String> {
+fn make_dir(path: &Path) -> Result<(), Error> {
     let made: io::Result<()> = fs::DirBuilder::new().recursive(true).mode(0o750).create(path);
-    made.map_err(|e| format!("failed to create dir {:?}: {e}", PathBuf::from(path)))
+    made.map_err(|e| Error::CreateDir(path.to_owned(), e))
 }

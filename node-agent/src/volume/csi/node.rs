@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use client::{Error, refs, typed::Deletion, volumes::annotation};
+use client::{refs, typed::Deletion, volumes::annotation};
 use k8s_openapi::{
     api::{
         core::v1::Node,
@@ -15,22 +15,22 @@ use proto::csi::NodeGetInfoResponse;
 use serde_json::{Value, json};
 use tracing::info;
 
+use super::Error;
 use crate::shared::Shared;
 
 /// Annotation of a Node: what each driver calls it, as a JSON object.
-const IDS: &str = "csi.volume.kubernetes.io/nodeid";
+pub(super) const IDS: &str = "csi.volume.kubernetes.io/nodeid";
 
 /// Writes down a driver. Must not run twice at the same time.
-pub async fn install(shared: &Shared, driver: &str, said: &NodeGetInfoResponse) -> Result<(), String> {
+pub async fn install(shared: &Shared, driver: &str, said: &NodeGetInfoResponse) -> Result<(), Error> {
     if said.node_id.is_empty() {
-        return Err("error adding CSI driver node info: driverNodeID must not be empty".into());
+        return Err(Error::NoNodeId);
     }
     let topology: BTreeMap<String, String> =
         said.accessible_topology.iter().flat_map(|topology| topology.segments.clone()).collect();
-    let words = |e: Error| client::error::chain(&e);
-    let node: Node = shared.client.get("", &shared.options.node_name).await.map_err(words)?;
+    let node: Node = shared.client.get("", &shared.options.node_name).await?;
     if let Some(patch) = node_patch(&node, driver, &said.node_id, &topology)? {
-        shared.client.merge::<Node>("", refs::name(&node), &patch).await.map_err(words)?;
+        shared.client.merge::<Node>("", refs::name(&node), &patch).await?;
     }
     let row = CSINodeDriver {
         name: driver.to_owned(),
@@ -53,24 +53,22 @@ pub async fn install(shared: &Shared, driver: &str, said: &NodeGetInfoResponse) 
 }
 
 /// Forgets a driver that is gone.
-pub async fn uninstall(shared: &Shared, driver: &str) -> Result<(), String> {
-    let words = |e: Error| client::error::chain(&e);
-    let node: Node = shared.client.get("", &shared.options.node_name).await.map_err(words)?;
+pub async fn uninstall(shared: &Shared, driver: &str) -> Result<(), Error> {
+    let node: Node = shared.client.get("", &shared.options.node_name).await?;
     put(shared, &node, |present| present.iter().filter(|each| each.name != driver).cloned().collect())
         .await?;
     let mut ids = ids(&node)?;
     if ids.remove(driver).is_some() {
         let text = (!ids.is_empty()).then(|| json!(ids).to_string());
         let patch = json!({"metadata": {"annotations": {IDS: text}}});
-        shared.client.merge::<Node>("", refs::name(&node), &patch).await.map_err(words)?;
+        shared.client.merge::<Node>("", refs::name(&node), &patch).await?;
     }
     Ok(())
 }
 
 /// Makes the CSINode, which says that this node knows of drivers, even while it has none.
-pub async fn introduce(shared: &Shared) -> Result<(), String> {
-    let node: Node =
-        shared.client.get("", &shared.options.node_name).await.map_err(|e| client::error::chain(&e))?;
+pub async fn introduce(shared: &Shared) -> Result<(), Error> {
+    let node: Node = shared.client.get("", &shared.options.node_name).await?;
     put(shared, &node, <[CSINodeDriver]>::to_vec).await
 }
 
@@ -78,16 +76,15 @@ async fn put(
     shared: &Shared,
     node: &Node,
     drivers: impl Fn(&[CSINodeDriver]) -> Vec<CSINodeDriver>,
-) -> Result<(), String> {
+) -> Result<(), Error> {
     let (client, name) = (&shared.client, refs::name(node));
-    let words = |e: Error| client::error::chain(&e);
-    let mut present = client.find::<CSINode>("", name).await.map_err(words)?;
+    let mut present = client.find::<CSINode>("", name).await?;
     let is_foreign = |found: &CSINode| {
         !found.metadata.owner_references.iter().flatten().any(|owner| owner.uid == refs::uid(node))
     };
     if let Some(old) = present.take_if(|found| is_foreign(found)) {
         info!(node = name, "the CSINode is that of an earlier node of this name");
-        client.delete::<CSINode>("", name, &Deletion::of_uid(refs::uid(&old))).await.map_err(words)?;
+        client.delete::<CSINode>("", name, &Deletion::of_uid(refs::uid(&old))).await?;
     }
     let Some(mut present) = present else {
         let made = CSINode {
@@ -105,14 +102,14 @@ async fn put(
             },
             spec: CSINodeSpec { drivers: drivers(&[]) },
         };
-        return client.create(&made).await.map(|_| ()).map_err(words);
+        return client.create(&made).await.map(drop).map_err(Error::Api);
     };
     let wanted = drivers(&present.spec.drivers);
     if is_same(&present.spec.drivers, &wanted) {
         return Ok(());
     }
     present.spec.drivers = wanted;
-    client.update(&present).await.map(|_| ()).map_err(words)
+    client.update(&present).await.map(drop).map_err(Error::Api)
 }
 
 /// Whether two lists say the same, in whatever order.
@@ -128,10 +125,9 @@ fn is_same(one: &[CSINodeDriver], other: &[CSINodeDriver]) -> bool {
     rows(one) == rows(other)
 }
 
-fn ids(node: &Node) -> Result<BTreeMap<String, String>, String> {
+fn ids(node: &Node) -> Result<BTreeMap<String, String>, Error> {
     let text = annotation(&node.metadata, IDS).filter(|text| !text.is_empty()).unwrap_or("{}");
-    serde_json::from_str(text)
-        .map_err(|e| format!("failed to parse node's {IDS:?} annotation value ({text:?}) err={e}"))
+    serde_json::from_str(text).map_err(|e| Error::NodeIds(text.to_owned(), e))
 }
 
 /// What has to change on the Node, if anything.
@@ -140,14 +136,11 @@ fn node_patch(
     driver: &str,
     id: &str,
     topology: &BTreeMap<String, String>,
-) -> Result<Option<Value>, String> {
+) -> Result<Option<Value>, Error> {
     let labels = node.metadata.labels.clone().unwrap_or_default();
     for (key, value) in topology {
         if let Some(present) = labels.get(key).filter(|present| *present != value) {
-            return Err(format!(
-                "detected topology value collision: driver reported {key:?}:{value:?} but existing label is \
-                 {key:?}:{present:?}"
-            ));
+            return Err(Error::Topology(key.clone(), value.clone(), present.clone()));
         }
     }
     let mut ids = ids(node)?;
@@ -174,8 +167,8 @@ mod tests {
         assert_eq!(patch["metadata"]["annotations"][IDS], r#"{"a":"1","b":"2"}"#);
         assert_eq!(patch["metadata"]["labels"]["zone"], "x");
         let known = node(r#"{"b":"2"}"#, json!({"zone": "x"}));
-        assert_eq!(node_patch(&known, "b", "2", &zone("x")), Ok(None));
-        assert!(node_patch(&known, "b", "2", &zone("y")).unwrap_err().contains("collision"));
+        assert_eq!(node_patch(&known, "b", "2", &zone("x")).unwrap(), None);
+        assert!(node_patch(&known, "b", "2", &zone("y")).unwrap_err().to_string().contains("collision"));
         assert!(node_patch(&node("no JSON", json!({})), "b", "2", &zone("x")).is_err());
     }
 }

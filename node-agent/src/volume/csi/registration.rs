@@ -4,9 +4,10 @@
 
 use std::{path::Path, time::Duration};
 
+use client::error::chain;
 use tracing::{debug, info, warn};
 
-use super::{Registered, driver::Driver, node};
+use super::{Error, Registered, driver::Driver, node};
 use crate::{limits, shared::Shared};
 
 /// Writes the CSINode of a node without drivers, however long that takes.
@@ -14,18 +15,18 @@ pub async fn introduce(shared: &Shared) {
     let mut wait = limits::STATUS_RETRY_MIN;
     while let Err(error) = node::introduce(shared).await {
         // Usually the Node is not registered yet.
-        debug!(error, "the CSINode is not written yet");
+        debug!(error = chain(&error), "the CSINode is not written yet");
         tokio::time::sleep(wait).await;
         wait = (wait * 2).min(limits::STATUS_RETRY_MAX);
     }
 }
 
-fn check_versions(name: &str, versions: &[String]) -> Result<(), String> {
+fn check_versions(name: &str, versions: &[String]) -> Result<(), Error> {
     let is_ours = |version: &String| version.trim_start_matches('v').split('.').next() == Some("1");
     if versions.iter().any(is_ours) {
         return Ok(());
     }
-    Err(format!("CSI driver {name:?}: none of the versions specified {versions:?} are supported"))
+    Err(Error::Versions(name.to_owned(), versions.to_vec()))
 }
 
 /// Takes in the driver that registers by `socket` and works at `endpoint`.
@@ -35,10 +36,10 @@ pub async fn register(
     versions: &[String],
     endpoint: &Path,
     socket: &Path,
-) -> Result<(), String> {
+) -> Result<(), Error> {
     check_versions(name, versions)?;
     let driver = Driver::new(endpoint);
-    let said = driver.info().await.map_err(|e| e.to_string())?;
+    let said = driver.info().await?;
     let _turn = shared.csi.writing.lock().await;
     node::install(shared, name, &said).await?;
     let registered = Registered { driver, socket: socket.to_owned() };
@@ -63,7 +64,11 @@ pub async fn refresh_limits(shared: &Shared) {
         }
         for name in all.keys().filter(|name| period(name).is_some()) {
             if let Err(error) = refresh_limit(shared, name).await {
-                warn!(driver = name, error, "the volume limit of a CSI driver may be out of date");
+                warn!(
+                    driver = name,
+                    error = chain(&error),
+                    "the volume limit of a CSI driver may be out of date"
+                );
             }
         }
     }
@@ -76,8 +81,8 @@ pub(super) fn limit_period(shared: &Shared, name: &str) -> Option<Duration> {
 }
 
 /// Asks a driver how many volumes the node can take, and tells the API.
-pub(super) async fn refresh_limit(shared: &Shared, name: &str) -> Result<(), String> {
-    let said = shared.csi.find(name)?.info().await.map_err(|e| e.to_string())?;
+pub(super) async fn refresh_limit(shared: &Shared, name: &str) -> Result<(), Error> {
+    let said = shared.csi.find(name)?.info().await?;
     let _turn = shared.csi.writing.lock().await;
     let is_still_there = shared.csi.registered.borrow().contains_key(name);
     if is_still_there { node::install(shared, name, &said).await } else { Ok(()) }
@@ -100,7 +105,7 @@ pub async fn deregister(shared: &Shared, socket: &Path) {
         }
         let Err(error) = node::uninstall(shared, name).await else { return };
         drop(turn);
-        warn!(driver = name, error, "the API does not know yet that a CSI driver is gone");
+        warn!(driver = name, error = chain(&error), "the API does not know yet that a CSI driver is gone");
         tokio::time::sleep(wait).await;
         wait = (wait * 2).min(limits::PLUGIN_RETRY_MAX);
     }

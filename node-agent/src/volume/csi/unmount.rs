@@ -3,6 +3,7 @@
 use std::{fs, path::Path, sync::Arc};
 
 use super::{
+    Error,
     driver::Driver,
     key,
     record::{self, Record, gone},
@@ -11,10 +12,10 @@ use super::{
 use crate::shared::Shared;
 
 /// Takes away everything that drivers gave to a pod. Nothing of the pod runs any more.
-pub async fn all(shared: &Arc<Shared>, pod_uid: &str) -> Result<(), String> {
+pub async fn all(shared: &Arc<Shared>, pod_uid: &str) -> Result<(), Error> {
     let layout = shared.csi.layout();
     let records = record::of_pod(layout, pod_uid);
-    let records = records.map_err(|e| format!("cannot tell which volumes pod {pod_uid} has: {e}"))?;
+    let records = records.map_err(|e| Error::ListRecords(pod_uid.to_owned(), e))?;
     if records.is_empty() {
         return Ok(());
     }
@@ -22,8 +23,7 @@ pub async fn all(shared: &Arc<Shared>, pod_uid: &str) -> Result<(), String> {
     let mut failed = None;
     for record in records {
         if let Err(why) = one(shared, pod_uid, &record).await {
-            failed
-                .get_or_insert(format!("UnmountVolume.TearDown failed for volume {:?} : {why}", record.name));
+            failed.get_or_insert(Error::TearDown(record.name, Box::new(why)));
         }
     }
     // The Node says what is in use, and others wait for that.
@@ -32,7 +32,7 @@ pub async fn all(shared: &Arc<Shared>, pod_uid: &str) -> Result<(), String> {
 }
 
 /// Parts of volumes that containers were shown by themselves are mounts, too, and would keep a device busy.
-async fn release_sub_paths(shared: &Shared, pod_uid: &str) -> Result<(), String> {
+async fn release_sub_paths(shared: &Shared, pod_uid: &str) -> Result<(), Error> {
     let (kernel, dir) = (Arc::clone(&shared.kernel), shared.options.pod_dir(pod_uid).join("subpaths"));
     let release = move || {
         for point in kernel.mounts_below(&dir)? {
@@ -40,41 +40,40 @@ async fn release_sub_paths(shared: &Shared, pod_uid: &str) -> Result<(), String>
         }
         Ok(())
     };
-    let done = tokio::task::spawn_blocking(release).await;
-    done.map_err(|e| e.to_string())?.map_err(|e: std::io::Error| format!("unmount subpaths: {e}"))
+    tokio::task::spawn_blocking(release).await?.map_err(Error::SubPaths)
 }
 
-async fn one(shared: &Arc<Shared>, pod_uid: &str, record: &Record) -> Result<(), String> {
+async fn one(shared: &Arc<Shared>, pod_uid: &str, record: &Record) -> Result<(), Error> {
     let volume = record.volume();
     let _turn = shared.csi.turn(&volume).await;
     if record.is_asked {
         let driver = shared.csi.find(&volume.driver)?;
         let target = shared.csi.layout().target(pod_uid, &volume);
         let told = shared.csi.layout().told(&target);
-        driver.unpublish(&volume.handle, told).await.map_err(|e| e.to_string())?;
+        driver.unpublish(&volume.handle, told).await?;
         remove(shared, &target).await?;
         if volume.mode == Mode::Block {
             // That of the volume. It stays if other pods have it.
             drop(target.parent().map(fs::remove_dir));
         }
         if volume.lifecycle == Lifecycle::Persistent && !is_used_elsewhere(shared, pod_uid, record)? {
-            unstage(shared, &driver, &volume).await.map_err(|why| format!("UnmountDevice failed: {why}"))?;
+            unstage(shared, &driver, &volume).await.map_err(|why| Error::Unstage(Box::new(why)))?;
         }
     }
     // Last, so that a crash before leads here again.
-    record.remove(shared.csi.layout(), pod_uid).map_err(|e| e.to_string())
+    Ok(record.remove(shared.csi.layout(), pod_uid)?)
 }
 
-fn is_used_elsewhere(shared: &Shared, pod_uid: &str, record: &Record) -> Result<bool, String> {
-    let all = record::all(shared.csi.layout(), &shared.options.pods_dir()).map_err(|e| e.to_string())?;
+fn is_used_elsewhere(shared: &Shared, pod_uid: &str, record: &Record) -> Result<bool, Error> {
+    let all = record::all(shared.csi.layout(), &shared.options.pods_dir())?;
     Ok(all.iter().any(|(uid, other)| uid != pod_uid && other.is_asked && other.is_same_volume(record)))
 }
 
-async fn unstage(shared: &Shared, driver: &Driver, volume: &Volume) -> Result<(), String> {
+async fn unstage(shared: &Shared, driver: &Driver, volume: &Volume) -> Result<(), Error> {
     let staging = shared.csi.layout().staging(volume);
-    if driver.capabilities().await.map_err(|e| e.to_string())?.stage {
+    if driver.capabilities().await?.stage {
         let told = shared.csi.layout().told(&staging);
-        driver.unstage(&volume.handle, told).await.map_err(|e| e.to_string())?;
+        driver.unstage(&volume.handle, told).await?;
         shared.csi.staged.lock().remove(&key(volume));
     }
     remove(shared, &staging).await?;
@@ -84,7 +83,7 @@ async fn unstage(shared: &Shared, driver: &Driver, volume: &Volume) -> Result<()
 }
 
 /// Removes what a driver has left of a place, which is empty when nothing is mounted there. Data is never removed.
-async fn remove(shared: &Shared, path: &Path) -> Result<(), String> {
+async fn remove(shared: &Shared, path: &Path) -> Result<(), Error> {
     let (kernel, path) = (Arc::clone(&shared.kernel), path.to_owned());
     let remove = move || {
         if kernel.is_mount_point(&path)? {
@@ -93,6 +92,5 @@ async fn remove(shared: &Shared, path: &Path) -> Result<(), String> {
         let is_dir = fs::symlink_metadata(&path).is_ok_and(|meta| meta.is_dir());
         gone(if is_dir { fs::remove_dir(&path) } else { fs::remove_file(&path) })
     };
-    let shown = |e: std::io::Error| format!("failed to remove mount dir: {e}");
-    tokio::task::spawn_blocking(remove).await.map_err(|e| e.to_string())?.map_err(shown)
+    tokio::task::spawn_blocking(remove).await?.map_err(Error::RemoveDir)
 }

@@ -16,13 +16,20 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
 use super::{
+    Error,
     driver::{self, Driver},
     mount,
     record::{self, Record},
     registration,
     volume::{Lifecycle, Mode, Volume},
 };
-use crate::{events::Events, limits, shared::Shared, spec, volume::fill::Looks};
+use crate::{
+    events::Events,
+    limits,
+    shared::Shared,
+    spec,
+    volume::{Failure, fill::Looks},
+};
 
 /// States of a claim whose file system is to grow on the node.
 const GROWING: [&str; 2] = ["NodeResizePending", "NodeResizeInProgress"];
@@ -160,7 +167,7 @@ impl Used {
         };
         let Some(volume) = volume else { return };
         if let Err(why) = mount::again(shared, &self.pod, &volume, driver).await {
-            let text = format!("MountVolume.SetUp failed for volume {:?} : {why}", self.volume.name);
+            let text = chain(&Failure::new(&self.volume.name, why));
             self.report(shared, EventType::Warning, "FailedMount", text);
         }
     }
@@ -196,7 +203,8 @@ impl Used {
                 self.report(shared, EventType::Normal, "FileSystemResizeSuccessful", text);
             }
             Err(why) => {
-                let text = format!("MountVolume.NodeExpandVolume failed for volume {name:?} : {why}");
+                let text =
+                    format!("MountVolume.NodeExpandVolume failed for volume {name:?} : {}", chain(&why));
                 self.report(shared, EventType::Warning, "VolumeResizeFailed", text);
             }
         }
@@ -208,7 +216,7 @@ impl Used {
 fn status_after(
     claim: &PersistentVolumeClaim,
     volume: &PersistentVolume,
-    outcome: &Result<(), driver::Error>,
+    outcome: &Result<(), Error>,
     now: jiff::Timestamp,
 ) -> Option<Value> {
     let without = |types: &[&str]| -> Vec<Value> {
@@ -221,14 +229,15 @@ fn status_after(
             "conditions": without(&CONDITIONS),
             "allocatedResourceStatuses": {"storage": null},
         })),
-        Err(error) if error.is_final => {
+        Err(Error::Driver(driver::Error { is_final: false, .. })) => None,
+        Err(error) => {
             let mut conditions = without(&["NodeResizeError"]);
-            let message = format!("failed to expand pvc with {error}");
+            let message = format!("failed to expand pvc with {}", chain(error));
             conditions.push(json!({"type": "NodeResizeError", "status": "True", "message": message, "lastTransitionTime": Time(now)}));
-            let state = if error.is_infeasible { "NodeResizeInfeasible" } else { "NodeResizeInProgress" };
+            let is_infeasible = matches!(error, Error::Driver(refusal) if refusal.is_infeasible);
+            let state = if is_infeasible { "NodeResizeInfeasible" } else { "NodeResizeInProgress" };
             Some(json!({"conditions": conditions, "allocatedResourceStatuses": {"storage": state}}))
         }
-        Err(_) => None,
     }
 }
 
@@ -254,7 +263,7 @@ mod tests {
     fn a_claim_shows_why_it_does_not_grow() {
         let (claim, volume) = (PersistentVolumeClaim::default(), PersistentVolume::default());
         let after = |code| {
-            let refusal = Err(tonic::Status::new(code, "no").into());
+            let refusal = Err(Error::Driver(tonic::Status::new(code, "no").into()));
             let status = status_after(&claim, &volume, &refusal, jiff::Timestamp::UNIX_EPOCH)?;
             assert_eq!(status["conditions"][0]["type"], "NodeResizeError");
             Some(status["allocatedResourceStatuses"]["storage"].clone())

@@ -10,7 +10,7 @@ use k8s_openapi::api::{
 use proto::csi as v1;
 use v1::volume_capability::{AccessMode, AccessType, BlockVolume, MountVolume, access_mode::Mode as Access};
 
-use super::driver::Capabilities;
+use super::{Error, driver::Capabilities};
 use crate::spec;
 
 /// What containers get.
@@ -163,29 +163,19 @@ impl Volume {
     }
 
     /// Whether the driver has such volumes at all.
-    pub fn check(&self, driver: Option<&CSIDriver>) -> Result<(), String> {
+    pub fn check(&self, driver: Option<&CSIDriver>) -> Result<(), Error> {
         let mode = self.lifecycle.as_str();
         let Some(driver) = driver else {
             return match self.lifecycle {
                 Lifecycle::Persistent => Ok(()),
-                Lifecycle::Ephemeral => Err(format!(
-                    "volume mode {mode:?} not supported by driver {} (no CSIDriver object)",
-                    self.driver
-                )),
+                Lifecycle::Ephemeral => Err(Error::NoDriverObject(mode, self.driver.clone())),
             };
         };
         let modes = driver.spec.volume_lifecycle_modes.as_deref().filter(|modes| !modes.is_empty());
         let is_there =
             modes.map_or(self.lifecycle == Lifecycle::Persistent, |modes| modes.iter().any(|m| m == mode));
-        let only = modes.unwrap_or_default().join(",");
-        if is_there {
-            Ok(())
-        } else {
-            Err(format!(
-                "volume mode {mode:?} not supported by driver {} (only supports [{only}])",
-                self.driver
-            ))
-        }
+        let only = modes.unwrap_or_default().to_vec();
+        if is_there { Ok(()) } else { Err(Error::Lifecycle(mode, self.driver.clone(), only)) }
     }
 
     /// Whose volume it is, for drivers that ask for it (`podInfoOnMount`).
@@ -264,9 +254,11 @@ mod tests {
         let both = driver(json!({"volumeLifecycleModes": ["Persistent", "Ephemeral"]}));
         assert!(lasting.check(None).is_ok() && lasting.check(Some(&both)).is_ok());
         assert!(inline.check(Some(&both)).is_ok());
-        assert!(inline.check(None).unwrap_err().contains("no CSIDriver object"));
+        assert!(inline.check(None).unwrap_err().to_string().contains("no CSIDriver object"));
         let lasting_only = driver(json!({"volumeLifecycleModes": ["Persistent"]}));
-        assert!(inline.check(Some(&lasting_only)).unwrap_err().contains("only supports [Persistent]"));
+        assert!(
+            inline.check(Some(&lasting_only)).unwrap_err().to_string().contains("only supports [Persistent]")
+        );
         assert_eq!(inline.pod_facts(&pod)["csi.storage.k8s.io/ephemeral"], "true");
     }
 }

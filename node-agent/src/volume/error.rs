@@ -1,0 +1,102 @@
+//! Failures of volumes, in upstream's words. With its causes, each message becomes an event.
+
+use std::{io, path::PathBuf};
+
+use super::{certificate, csi, token};
+use crate::{budget, env};
+
+/// A volume that could not be set up. Upstream's message has a space before the colon.
+#[derive(Debug, thiserror::Error)]
+#[error("MountVolume.SetUp failed for volume {volume:?} ")]
+pub struct Failure {
+    volume: String,
+    source: Box<Error>,
+}
+
+impl Failure {
+    pub(crate) fn new(volume: &str, error: impl Into<Error>) -> Self {
+        Self { volume: volume.to_owned(), source: Box::new(error.into()) }
+    }
+}
+
+/// Why a volume was not set up or torn down.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum Error {
+    #[error("this kind of volume is not supported by the node agent")]
+    Unsupported,
+    #[error("this kind of volume cannot be a block device")]
+    NoBlockMode,
+    #[error("no volume plugin matched")]
+    NoPlugin,
+    #[error("the medium must name a size, as the pod asks for huge pages of several")]
+    AmbiguousPageSize,
+    #[error("the pod does not ask for the huge pages of the medium HugePages{0}")]
+    PageSize(String),
+    #[error("hostPath type check failed: {0} is not {1}")]
+    HostPathMismatch(String, &'static str),
+    #[error("{0} is an invalid volume type")]
+    HostPathType(String),
+    #[error("configmap references non-existent config key: {0}")]
+    ConfigMapKey(String),
+    #[error("references non-existent secret key: {0}")]
+    SecretKey(String),
+    #[error("invalid path: {0:?} must be relative and may not contain '..'")]
+    InvalidPath(String),
+    #[error("the {0} is not there yet")]
+    NotIssued(&'static str),
+    #[error("combination of signerName and labelSelector matched zero ClusterTrustBundles")]
+    NoTrustBundle,
+    #[error("error processing PVC {0}/{1}")]
+    Claim(String, String, #[source] ClaimError),
+    #[error("PVC {0}: timed out waiting for the condition")]
+    ClaimTimeout(String),
+    #[error("failed to get the node")]
+    FetchNode(#[source] client::Error),
+    #[error("NodeAffinity check failed: no matching NodeSelectorTerms")]
+    NodeAffinity,
+    #[error("path {0:?} does not exist")]
+    PathMissing(PathBuf),
+    #[error("path {0:?} is not a directory")]
+    NotADirectory(PathBuf),
+    #[error("{0} is still mounted")]
+    StillMounted(PathBuf),
+    #[error("{0}")]
+    File(PathBuf, #[source] io::Error),
+    #[error("{0} {1}")]
+    Operation(&'static str, PathBuf, #[source] io::Error),
+    #[error("setting volumes up was interrupted")]
+    Interrupted,
+    #[error(transparent)]
+    Owner(#[from] api::selector::Invalid),
+    #[error(transparent)]
+    Budget(#[from] budget::Exceeded),
+    #[error(transparent)]
+    Reference(#[from] env::Error),
+    #[error(transparent)]
+    Token(token::Error),
+    #[error(transparent)]
+    Certificate(certificate::Error),
+    #[error(transparent)]
+    Csi(#[from] csi::Error),
+    #[error(transparent)]
+    Task(#[from] tokio::task::JoinError),
+}
+
+/// Why a PersistentVolumeClaim does not lead to a PersistentVolume.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum ClaimError {
+    #[error("failed to fetch PVC from API server")]
+    Fetch(#[source] client::Error),
+    #[error("PVC is being deleted")]
+    Deleting,
+    #[error("PVC is not bound")]
+    NotBound,
+    #[error("failed to get PV {0} from the API server")]
+    FetchVolume(String, #[source] client::Error),
+    #[error("found PV object {0} with nil pv.Spec.ClaimRef indicating it is not yet bound to the claim")]
+    NoClaimRef(String),
+    #[error("found PV object {0} with a pv.Spec.ClaimRef.UID {1} that does not point to the claim {2}")]
+    OtherClaim(String, String, String),
+}
