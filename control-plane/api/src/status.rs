@@ -79,6 +79,8 @@ pub enum CauseType {
     NodeCapacity,
     NamespaceTerminating,
     UnsupportedPlatform,
+    /// Not upstream's: the caller is a node that has left the cluster.
+    NodeDeparted,
 }
 
 /// One cause of a failure: which field, and what is wrong with it.

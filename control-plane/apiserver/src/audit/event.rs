@@ -185,7 +185,9 @@ impl Event {
     pub(super) fn annotate_authorization(&mut self, decision: &Decision) {
         let (decided, reason) = match decision {
             Decision::Allow(why) => (Some("allow"), why.as_str()),
-            Decision::NoOpinion(why) | Decision::Deny(why) => (Some("forbid"), why.as_str()),
+            Decision::NoOpinion(why) | Decision::Deny(why) | Decision::Departed(why) => {
+                (Some("forbid"), why.as_str())
+            }
             Decision::Failed(_) => (None, "internal error"),
         };
         let reason = &reason[..reason.floor_char_boundary(limits::AUDIT_REASON_BYTES_MAX)];

@@ -122,7 +122,7 @@ pub struct Origin {
     user_agent: Option<HeaderValue>,
     /// The addresses that the client names: `X-Forwarded-For` and `X-Real-Ip`.
     named: [Option<HeaderValue>; 2],
-    remote: Option<SocketAddr>,
+    pub(crate) remote: Option<SocketAddr>,
     /// Until a record takes it. A call of gRPC may ask for many actions, and the others get IDs of their own.
     id: Mutex<Option<HeaderValue>>,
 }

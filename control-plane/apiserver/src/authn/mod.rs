@@ -43,6 +43,20 @@ pub struct Identity {
 }
 
 impl Identity {
+    /// For a node that requests a certificate: this identity with the node's source address. That is stored with the request, and shows
+    /// the approver that the node has the address.
+    pub(crate) fn with_source_address(
+        &self,
+        resource: &str,
+        remote: Option<std::net::IpAddr>,
+    ) -> Option<Self> {
+        (resource == "certificatesigningrequests" && self.node().is_some()).then(|| {
+            let (mut who, source) = (self.clone(), remote.iter().map(|ip| ip.to_canonical().to_string()));
+            who.caller.extra.insert(api::identity::SOURCE_ADDRESS.to_owned(), source.collect());
+            who
+        })
+    }
+
     /// A user with groups; `system:authenticated` is added.
     pub fn new(user: &str, groups: &[&str]) -> Self {
         let groups = groups.iter().map(|g| (*g).to_owned()).collect();

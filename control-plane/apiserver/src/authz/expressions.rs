@@ -48,9 +48,10 @@ impl Authorization for ByRoles {
         };
         match self.0.read().authorize(&caller, &what) {
             Verdict::Allow(reason) => Decision { allowed: true, reason, error: None },
-            Verdict::NoOpinion(reason) | Verdict::Deny(reason) | Verdict::Failed(reason) => {
-                Decision { allowed: false, reason, error: None }
-            }
+            Verdict::NoOpinion(reason)
+            | Verdict::Deny(reason)
+            | Verdict::Departed(reason)
+            | Verdict::Failed(reason) => Decision { allowed: false, reason, error: None },
         }
     }
 }

@@ -18,7 +18,11 @@ mod webhook;
 
 use std::sync::Arc;
 
-use api::{GroupResource, Reason, Status, identity::LEFT_NAMESPACE};
+use api::{
+    GroupResource, Reason, Status,
+    identity::LEFT_NAMESPACE,
+    status::{Cause, CauseType},
+};
 use arc_swap::ArcSwap;
 use parking_lot::RwLock;
 use registry::{Registry, past};
@@ -39,6 +43,8 @@ pub enum Decision {
     NoOpinion(String),
     /// No, whatever later authorizers would say.
     Deny(String),
+    /// A denial because the caller is a node that has left the cluster.
+    Departed(String),
     /// Nobody said yes, and an authorizer could not be asked.
     Failed(String),
 }
@@ -49,7 +55,7 @@ impl Decision {
     pub fn refusal(self) -> Option<String> {
         match self {
             Self::Allow(_) => None,
-            Self::NoOpinion(why) | Self::Deny(why) | Self::Failed(why) => Some(why),
+            Self::NoOpinion(why) | Self::Deny(why) | Self::Departed(why) | Self::Failed(why) => Some(why),
         }
     }
 
@@ -58,6 +64,13 @@ impl Decision {
         match self {
             Self::Allow(_) => Ok(()),
             Self::NoOpinion(why) | Self::Deny(why) => Err(forbidden(who, what, why)),
+            Self::Departed(why) => {
+                let mut status = forbidden(who, what, why);
+                let cause =
+                    Cause { kind: CauseType::NodeDeparted, message: why.clone(), field: String::new() };
+                status.details.get_or_insert_default().causes.push(cause);
+                Err(status)
+            }
             Self::Failed(why) => Err(Status::internal(why)),
         }
     }
@@ -121,7 +134,7 @@ impl Authorizer {
 
     async fn decide(&self, who: &Identity, what: &Attributes) -> Decision {
         if let Some(node) = self.revocations.departed_node(who) {
-            return Decision::Deny(format!(
+            return Decision::Departed(format!(
                 "node {node:?} has left the cluster: join it with a token, or delete the ConfigMap {LEFT_NAMESPACE}/{node}"
             ));
         }
@@ -145,7 +158,7 @@ impl Authorizer {
                 },
             };
             match decision {
-                Decision::Allow(_) | Decision::Deny(_) => return decision,
+                Decision::Allow(_) | Decision::Deny(_) | Decision::Departed(_) => return decision,
                 Decision::NoOpinion(_) if outcome != Decision::NoOpinion(String::new()) => {}
                 Decision::NoOpinion(_) | Decision::Failed(_) => outcome = decision,
             }

@@ -59,7 +59,9 @@ async fn decide(authorizer: &Authorizer, who: &Identity, mut body: Value) -> Res
         Decision::Allow(why) => json!({"allowed": true, "reason": why}),
         Decision::NoOpinion(why) if why.is_empty() => json!({"allowed": false}),
         Decision::NoOpinion(why) => json!({"allowed": false, "reason": why}),
-        Decision::Deny(why) => json!({"allowed": false, "denied": true, "reason": why}),
+        Decision::Deny(why) | Decision::Departed(why) => {
+            json!({"allowed": false, "denied": true, "reason": why})
+        }
         Decision::Failed(why) => json!({"allowed": false, "evaluationError": why}),
     };
     Ok(body)

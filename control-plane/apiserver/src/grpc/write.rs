@@ -48,7 +48,10 @@ pub async fn create(call: &Call, request: wire::CreateRequest) -> Result<Bytes, 
             return serde_json::to_vec(&answer).map(Bytes::from).map_err(Status::internal);
         }
         escalation::check_create(&handler.authorizer, &call.who, &target, &body).await?;
-        Ok(handler.registry.create(&call.who.caller, &target, body, &options).await?.json)
+        let remote = call.sent.origin.remote.map(|remote| remote.ip());
+        let node = call.who.with_source_address(&what.resource, remote);
+        let who = node.as_ref().unwrap_or(&call.who);
+        Ok(handler.registry.create(&who.caller, &target, body, &options).await?.json)
     })
     .await
 }

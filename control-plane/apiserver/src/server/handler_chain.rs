@@ -249,12 +249,8 @@ impl HandlerChain {
         if let Some(credentials) = credentials {
             request.extensions_mut().insert(credentials);
         }
-        let (mut who, remote) = (who.clone(), from.remote.map(|remote| remote.ip()));
-        if what.resource == "certificatesigningrequests" && who.node().is_some() {
-            // It is stored with the request, and shows the approver that the node has this address.
-            let source = remote.iter().map(|ip| ip.to_canonical().to_string()).collect();
-            who.caller.extra.insert(api::identity::SOURCE_ADDRESS.to_owned(), source);
-        }
+        let remote = from.remote.map(|remote| remote.ip());
+        let who = who.with_source_address(&what.resource, remote).unwrap_or_else(|| who.clone());
         let (registry, lifecycle) = (self.registry.clone(), self.lifecycle.clone());
         let audit = audit::Objects::default();
         let mut context = Context { registry, lifecycle, who, what, query, headers, remote, audit };
