@@ -58,7 +58,7 @@ pub enum Error {
     Runtime(#[from] runtime::Error),
     /// The runtime's socket.
     #[error("cannot reach the container runtime: {0}")]
-    Cri(String),
+    Cri(cri::Error),
     /// The node agent.
     #[error("the node agent failed")]
     NodeAgent(#[from] node_agent::Error),
@@ -69,11 +69,21 @@ pub enum Error {
     #[error("the node's addresses cannot be set")]
     Address(#[from] network::address::Error),
     /// The pod network.
-    #[error("the pod network failed: {0}")]
-    Network(String),
+    #[error("the pod network failed")]
+    Network(#[source] Box<dyn std::error::Error + Send + Sync>),
     /// A part ended although nobody asked it to.
     #[error("{0} ended unexpectedly")]
     Ended(&'static str),
+}
+
+impl Error {
+    pub(crate) fn options(why: impl std::fmt::Display) -> Self {
+        Self::Options(why.to_string())
+    }
+
+    pub(crate) fn network(why: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Self {
+        Self::Network(why.into())
+    }
 }
 
 /// A running node.
@@ -116,7 +126,7 @@ impl Agent {
         };
 
         let public_key = match &pod_network {
-            Some(network) => peers::start_wireguard(&options, network).await.map_err(Error::Network)?,
+            Some(network) => peers::start_wireguard(&options, network).await?,
             None => None,
         };
 
@@ -220,7 +230,7 @@ impl Agent {
             });
         } else {
             warn!("network policies are disabled: this node does not enforce them");
-            enforcer.remove().await.map_err(|why| Error::Network(why.to_string()))?;
+            enforcer.remove().await.map_err(Error::network)?;
         }
         if let Some(network) = pod_network {
             let (name, of, ending) = (options.name.clone(), informers.clone(), stop.clone());
@@ -235,7 +245,7 @@ impl Agent {
             });
         }
 
-        let runtime = cri::Remote::new(&socket).map_err(|why| Error::Cri(why.to_string()))?;
+        let runtime = cri::Remote::new(&socket).map_err(Error::Cri)?;
         let runtime = Arc::new(runtime);
         let tunnels = Arc::new(tunnel::Tunnels::new(&options, &informers, runtime.clone()));
         let counted = tunnels.clone();
@@ -246,7 +256,8 @@ impl Agent {
             Box::pin(async move { !enforces_policies || policies.isolate(&pod, &addresses).await })
         });
         let health: node_agent::HealthCheck = Arc::new(move || outages.describe());
-        let readiness: node_agent::HealthCheck = Arc::new(move || own_address.as_ref()?.fault());
+        let readiness: node_agent::HealthCheck =
+            Arc::new(move || Some(own_address.as_ref()?.fault()?.to_string()));
         let of_dns: node_agent::WriteMetrics =
             Arc::new(move |text| dns_feed.iter().for_each(|feed| feed.write_metrics(text)));
         let of_ingress: node_agent::WriteMetrics =
@@ -263,7 +274,7 @@ impl Agent {
         });
         let of = options.node_agent(socket);
         #[cfg(feature = "pod-logs")]
-        let kept_logs = crate::kept_logs::KeptLogs::open(&options, &of).map_err(Error::Options)?;
+        let kept_logs = crate::kept_logs::KeptLogs::open(&options, &of)?;
         #[cfg(feature = "pod-logs")]
         if let Some(kept_logs) = kept_logs.clone() {
             let ending = stop.clone();
@@ -368,25 +379,24 @@ pub async fn clean_up(options: Options) -> Result<(), Error> {
         stop.cancel();
         serving.await.map_err(|_| Error::Ended("the container runtime"))??;
         removed?;
-        network.remove().await.map_err(|why| Error::Network(why.to_string()))?;
+        network.remove().await.map_err(Error::network)?;
         runtime::remove::leftovers(&options.data_dir, &of.cgroup_parent)?;
     }
     for proxy in options.proxies() {
-        proxy.remove().await.map_err(|why| Error::Network(why.to_string()))?;
+        proxy.remove().await.map_err(Error::network)?;
     }
-    RemoteNodes::new(&options).remove().await.map_err(Error::Network)?;
-    Enforcer::new(options.policy()).remove().await.map_err(|why| Error::Network(why.to_string()))?;
+    RemoteNodes::new(&options).remove().await.map_err(Error::network)?;
+    Enforcer::new(options.policy()).remove().await.map_err(Error::network)?;
     network::address::remove(ranges::dns_address(options.service_cidr)).await?;
     Ok(())
 }
 
 async fn remove_sandboxes(socket: &Path) -> Result<(), Error> {
     use cri::Runtime as _;
-    let failed = |why: cri::Error| Error::Cri(why.to_string());
-    let runtime = cri::Remote::new(socket).map_err(failed)?;
-    for sandbox in runtime.list_sandboxes(cri::Selector::new()).await.map_err(failed)? {
-        runtime.stop_sandbox(&sandbox.id).await.map_err(failed)?;
-        runtime.remove_sandbox(&sandbox.id).await.map_err(failed)?;
+    let runtime = cri::Remote::new(socket).map_err(Error::Cri)?;
+    for sandbox in runtime.list_sandboxes(cri::Selector::new()).await.map_err(Error::Cri)? {
+        runtime.stop_sandbox(&sandbox.id).await.map_err(Error::Cri)?;
+        runtime.remove_sandbox(&sandbox.id).await.map_err(Error::Cri)?;
     }
     Ok(())
 }

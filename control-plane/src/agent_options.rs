@@ -281,19 +281,19 @@ impl Options {
             return refuse("ingressMemoryLimitMiB must be 32 or more");
         }
         #[cfg(feature = "pod-logs")]
-        crate::kept_logs::settings(self).map_err(Error::Options)?;
+        crate::kept_logs::settings(self)?;
         #[cfg(not(feature = "pod-logs"))]
         if self.logs_otlp_url.is_some() || self.logs_elasticsearch_url.is_some() {
             return refuse("forwarding logs needs the feature pod-logs");
         }
         for (key, value) in &self.node_labels {
-            registration::check_label(key, value).map_err(Error::Options)?;
+            registration::check_label(key, value)?;
         }
         for taint in &self.node_taints {
-            registration::taint(taint).map_err(Error::Options)?;
+            registration::taint(taint)?;
         }
         for url in [&self.http_proxy, &self.https_proxy] {
-            http_proxy::check(url.as_deref()).map_err(Error::Options)?;
+            http_proxy::check(url.as_deref()).map_err(Error::options)?;
         }
         ranges::check(self.cluster_cidr, self.service_cidr).map_err(|why| Error::Options(why.to_string()))
     }

@@ -55,7 +55,7 @@ pub struct Builder {
     backups: Option<backup::Options>,
     keys: Option<Pki>,
     host: Option<Host>,
-    crds: Vec<Result<Value, String>>,
+    crds: Vec<Result<Value, Arc<serde_json::Error>>>,
     plugins: Vec<Arc<dyn Plugin>>,
     admission: Vec<Arc<dyn AdmissionPlugin>>,
     scheduler_plugins: Vec<Arc<dyn SchedulerPlugin>>,
@@ -123,7 +123,7 @@ impl Builder {
     /// It is applied at every start, so the server that started last decides what the definition is. Plugins start once it is
     /// established.
     pub fn crd(mut self, crd: impl Serialize) -> Self {
-        self.crds.push(serde_json::to_value(crd).map_err(|why| why.to_string()));
+        self.crds.push(serde_json::to_value(crd).map_err(Arc::new));
         self
     }
 
@@ -230,7 +230,7 @@ impl Builder {
         }
         let options = self.join_cluster(options, in_memory).await?;
         options.validate()?;
-        let crds: Result<Vec<Value>, String> = std::mem::take(&mut self.crds).into_iter().collect();
+        let crds: Result<Vec<Value>, _> = std::mem::take(&mut self.crds).into_iter().collect();
         let crds = crds.map_err(|why| Error::Options(format!("a CRD cannot be serialized: {why}")))?;
         let mut admission = registry::admission::Registry::default();
         for plugin in std::mem::take(&mut self.admission) {
@@ -238,7 +238,7 @@ impl Builder {
         }
         let pki = self.pki(&options, in_memory)?;
         let can_rotate = !in_memory && self.host.is_none() && options.etcd_servers.is_empty();
-        let ca = can_rotate.then(|| tokio::sync::watch::Sender::new(pki.cluster_ca()));
+        let ca = can_rotate.then(|| tokio::sync::watch::Sender::new(built_in::cluster_ca(&pki)));
         let rotating_ca = ca.as_ref().map(tokio::sync::watch::Sender::subscribe);
         let mut built_in =
             built_in::plugins(&options, &pki, rotating_ca, std::mem::take(&mut self.scheduler_plugins))?;

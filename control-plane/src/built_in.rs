@@ -85,6 +85,12 @@ fn key(name: &str) -> String {
     name.strip_suffix("-controller").unwrap_or(name).replace('-', "")
 }
 
+/// What the controllers publish and sign with.
+pub(crate) fn cluster_ca(pki: &Pki) -> controllers::ClusterCa {
+    let key = controllers::Secret(pki.ca_key().to_owned());
+    controllers::ClusterCa { certificates: pki.ca().to_owned(), key }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -9,11 +9,13 @@ pub(crate) fn exceptions(given: &[String], ranges: [Cidrs; 2], domain: &str) -> 
     given.iter().cloned().chain(fixed).chain(ranges).collect()
 }
 
-/// Refuses a URL that would be ignored. The error does not repeat it, because it may hold a password.
-pub(crate) fn check(url: Option<&str>) -> Result<(), String> {
+/// The message does not repeat the URL, because it may hold a password.
+#[derive(Debug, thiserror::Error)]
+#[error("the URL of a proxy must be http://[USER:PASSWORD@]HOST:PORT")]
+pub(crate) struct InvalidUrl;
+
+/// Refuses a URL that would be ignored.
+pub(crate) fn check(url: Option<&str>) -> Result<(), InvalidUrl> {
     let is_usable = |url: &str| url.parse::<http::Uri>().is_ok_and(|url| url.scheme_str() == Some("http"));
-    match url.is_none_or(is_usable) {
-        true => Ok(()),
-        false => Err("the URL of a proxy must be http://[USER:PASSWORD@]HOST:PORT".to_owned()),
-    }
+    url.is_none_or(is_usable).then_some(()).ok_or(InvalidUrl)
 }

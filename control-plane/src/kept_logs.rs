@@ -20,7 +20,7 @@ use pod_logs::{Archive, Budget, Destination, Forwarder, Identity, Owner, Protoco
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use crate::agent_options::Options;
+use crate::agent::{Error, Options};
 
 /// About ten gigabytes of text.
 const SIZE_DEFAULT: &str = "1Gi";
@@ -36,7 +36,7 @@ pub(crate) struct KeptLogs {
 
 impl KeptLogs {
     /// `None` if they are switched off. What was kept is removed then: its links would hold on to the disk.
-    pub(crate) fn open(options: &Options, agent: &node_agent::Options) -> Result<Option<Self>, String> {
+    pub(crate) fn open(options: &Options, agent: &node_agent::Options) -> Result<Option<Self>, Error> {
         let (budget, destinations) = settings(options)?;
         let root = directory(agent);
         if budget.bytes == 0 {
@@ -50,7 +50,7 @@ impl KeptLogs {
         let archive = Arc::new(Archive::open(agent.log_root(), root, budget));
         let forwarder = |to: Destination| Forwarder::new(archive.clone(), &options.name, to).map(Arc::new);
         let forwarders: Result<Vec<_>, _> = destinations.into_iter().map(forwarder).collect();
-        Ok(Some(Self { archive, forwarders: forwarders.map_err(|why| why.to_string())? }))
+        Ok(Some(Self { archive, forwarders: forwarders.map_err(Error::options)? }))
     }
 
     pub(crate) async fn run(self, shutdown: CancellationToken) {
@@ -112,15 +112,17 @@ fn directory(agent: &node_agent::Options) -> PathBuf {
 }
 
 /// What the options say about logs, or what is wrong with that.
-pub(crate) fn settings(options: &Options) -> Result<(Budget, Vec<Destination>), String> {
+pub(crate) fn settings(options: &Options) -> Result<(Budget, Vec<Destination>), Error> {
     let is_disabled = options.disable.contains(&crate::Component::KeptLogs);
     let size = if is_disabled { "0" } else { options.kept_logs_size.as_deref().unwrap_or(SIZE_DEFAULT) };
     let size = size.parse::<Quantity>().ok();
     let bytes = size.and_then(|size| u64::try_from(size.units()).ok());
-    let bytes = bytes.ok_or("the size of kept logs must be a quantity, such as 2Gi")?;
+    let bytes =
+        bytes.ok_or_else(|| Error::options("the size of kept logs must be a quantity, such as 2Gi"))?;
     let nanos = api::duration::parse_openapi(options.kept_logs_age.as_deref().unwrap_or(AGE_DEFAULT));
     let nanos = nanos.and_then(|nanos| u64::try_from(nanos).ok()).filter(|nanos| *nanos > 0);
-    let nanos = nanos.ok_or("the age of kept logs must be a duration, such as 36h or 7d")?;
+    let nanos =
+        nanos.ok_or_else(|| Error::options("the age of kept logs must be a duration, such as 36h or 7d"))?;
     let mut destinations = Vec::new();
     for (protocol, url, headers) in [
         (Protocol::Otlp, &options.logs_otlp_url, &options.logs_otlp_headers),
@@ -129,12 +131,14 @@ pub(crate) fn settings(options: &Options) -> Result<(Budget, Vec<Destination>), 
         if let Some(url) = url.clone() {
             let destination =
                 Destination { protocol, url, headers: headers.clone(), ca: options.logs_ca.clone() };
-            destination.uri().map_err(|why| why.to_string())?;
+            destination.uri().map_err(Error::options)?;
             destinations.push(destination);
         }
     }
     if bytes == 0 && !destinations.is_empty() {
-        return Err("logs are forwarded from the kept ones, whose size must not be 0".to_owned());
+        return Err(Error::Options(
+            "logs are forwarded from the kept ones, whose size must not be 0".to_owned(),
+        ));
     }
     Ok((Budget { bytes, age: std::time::Duration::from_nanos(nanos) }, destinations))
 }

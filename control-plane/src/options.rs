@@ -256,12 +256,12 @@ impl Options {
         self.history()?;
         self.history_window_s()?;
         self.upgrade_delay_s()?;
-        http_proxy::check(self.https_proxy.as_deref()).map_err(Error::Options)?;
+        http_proxy::check(self.https_proxy.as_deref()).map_err(Error::options)?;
         if self.virtual_ip.is_some() && !cfg!(feature = "virtual-ip") {
             return Err(Error::options("virtualIp needs the cargo feature `virtual-ip`"));
         }
         #[cfg(feature = "virtual-ip")]
-        crate::virtual_ip::check(self).map_err(Error::Options)?;
+        crate::virtual_ip::check(self)?;
         Ok(())
     }
 

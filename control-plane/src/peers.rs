@@ -14,7 +14,7 @@ use operations::files::write_private;
 use tokio::time::Instant;
 use tracing::warn;
 
-use crate::agent::Options;
+use crate::agent::{Error, Options};
 
 /// First wait after routes could not be set; doubles up to [`RESYNC`].
 const RETRY_MIN: Duration = Duration::from_millis(200);
@@ -52,20 +52,20 @@ pub(crate) async fn follow(own: &str, network: &PodNetwork, informers: &Informer
 pub(crate) async fn start_wireguard(
     options: &Options,
     network: &PodNetwork,
-) -> Result<Option<String>, String> {
+) -> Result<Option<String>, Error> {
     if let Some(settings) = options.wireguard().filter(|settings| !settings.key_file.exists()) {
-        make_key(&settings.key_file)?;
+        make_key(&settings.key_file).map_err(Error::network)?;
     }
-    network.start_wireguard().await.map_err(|why| chain(&why))
+    network.start_wireguard().await.map_err(Error::network)
 }
 
 /// Writes a new private key for WireGuard.
-pub(crate) fn make_key(file: &Path) -> Result<(), String> {
+pub(crate) fn make_key(file: &Path) -> Result<(), crate::FileError> {
     let mut key: [u8; 32] = rand::random();
     // Clamped as in RFC 7748, which is how the device reports it.
     key[0] &= 0xf8;
     key[31] = (key[31] & 0x7f) | 0x40;
-    write_private(file, STANDARD.encode(key).as_bytes()).map_err(|why| chain(&why))
+    write_private(file, STANDARD.encode(key).as_bytes())
 }
 
 /// Keeps the public key on the Node, also when that is made anew. Never ends, unless there is no key.

@@ -15,25 +15,25 @@ pub struct Error(String);
 
 /// Refuses CIDRs that no cluster can have, with a message for the operator.
 pub fn check(pods: Cidrs, services: Cidrs) -> Result<(), Error> {
-    fit(pods, services).map_err(Error)
-}
-
-fn fit(pods: Cidrs, services: Cidrs) -> Result<(), String> {
     if pods.families() != services.families() {
-        return Err(format!(
+        return Err(Error(format!(
             "the cluster CIDR {pods} and the service CIDR {services} must have the same address families, in the same order"
-        ));
+        )));
     }
     for (pods, services) in pods.iter().zip(services.iter()) {
         let of_node = node_prefix(pods);
         if pods.prefix_len() > of_node {
-            return Err(format!("the cluster CIDR {pods} is too small: every node gets a /{of_node} of it"));
+            return Err(Error(format!(
+                "the cluster CIDR {pods} is too small: every node gets a /{of_node} of it"
+            )));
         }
         if services.max_prefix_len() - services.prefix_len() < SERVICE_BITS_MIN {
-            return Err(format!("the service CIDR {services} is too small: it needs 16 addresses at least"));
+            return Err(Error(format!(
+                "the service CIDR {services} is too small: it needs 16 addresses at least"
+            )));
         }
         if pods.contains(&services) || services.contains(&pods) {
-            return Err(format!("the cluster CIDR {pods} and the service CIDR {services} overlap"));
+            return Err(Error(format!("the cluster CIDR {pods} and the service CIDR {services} overlap")));
         }
     }
     Ok(())

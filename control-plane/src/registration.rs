@@ -3,26 +3,30 @@
 use api::names::{is_label_value, is_qualified_name};
 use k8s_openapi::api::core::v1::Taint;
 
+use crate::agent::Error;
+
 /// Refuses a label that is malformed, or that a node may not give itself.
-pub(crate) fn check_label(key: &str, value: &str) -> Result<(), String> {
+pub(crate) fn check_label(key: &str, value: &str) -> Result<(), Error> {
     if !is_qualified_name(key) || !is_label_value(value) {
-        return Err(format!("{key}={value} is not a valid label"));
+        return Err(Error::Options(format!("{key}={value} is not a valid label")));
     }
     if !registry::admission::is_node_settable_label(key) {
-        return Err(format!("a node may not give itself the label {key}: set it with `kubectl label node`"));
+        return Err(Error::Options(format!(
+            "a node may not give itself the label {key}: set it with `kubectl label node`"
+        )));
     }
     Ok(())
 }
 
 /// Reads `KEY[=VALUE]:EFFECT`.
-pub(crate) fn taint(text: &str) -> Result<Taint, String> {
+pub(crate) fn taint(text: &str) -> Result<Taint, Error> {
     let (pair, effect) = text.rsplit_once(':').unwrap_or((text, ""));
     let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
     let is_effect = matches!(effect, "NoSchedule" | "PreferNoSchedule" | "NoExecute");
     if !is_effect || !is_qualified_name(key) || !is_label_value(value) {
-        return Err(format!(
+        return Err(Error::Options(format!(
             "the taint {text} is not KEY[=VALUE]:EFFECT with NoSchedule, PreferNoSchedule or NoExecute"
-        ));
+        )));
     }
     let value = (!value.is_empty()).then(|| value.to_owned());
     Ok(Taint { key: key.to_owned(), value, effect: effect.to_owned(), ..Taint::default() })
@@ -45,6 +49,11 @@ mod tests {
         }
         check_label("topology.kubernetes.io/zone", "a").unwrap();
         check_label("rack", "a b").unwrap_err();
-        assert!(check_label("node-role.kubernetes.io/worker", "").unwrap_err().contains("kubectl label"));
+        assert!(
+            check_label("node-role.kubernetes.io/worker", "")
+                .unwrap_err()
+                .to_string()
+                .contains("kubectl label")
+        );
     }
 }

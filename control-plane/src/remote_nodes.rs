@@ -186,7 +186,7 @@ impl RemoteNodes {
         let connected = async {
             if !self.key_file.exists() {
                 public_key = None;
-                peers::make_key(&self.key_file).map_err(|why| ("SetupFailed", why))?;
+                peers::make_key(&self.key_file).map_err(|why| ("SetupFailed", chain(&why)))?;
             }
             let guarded = self.tunnel.guard(plan, closed).await;
             if !self.has_own_runtime || Plugins::load(&Cni::default()).is_some() {
@@ -218,11 +218,11 @@ impl RemoteNodes {
     }
 
     /// Removes all that a stopped agent has left in the kernel.
-    pub(crate) async fn remove(&self) -> Result<(), String> {
+    pub(crate) async fn remove(&self) -> Result<(), network::pod::Error> {
         if !self.key_file.exists() {
             return Ok(());
         }
-        self.tunnel.remove(&BTreeSet::new()).await.map_err(|why| chain(&why))
+        self.tunnel.remove(&BTreeSet::new()).await
     }
 
     /// Writes nothing outside a cluster set.

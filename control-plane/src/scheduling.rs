@@ -86,9 +86,9 @@ impl Transport for Http {
     }
 }
 
-fn secure(tls: &Tls, host: &str) -> Result<(Arc<ClientConfig>, ServerName<'static>), String> {
+fn secure(tls: &Tls, host: &str) -> Result<(Arc<ClientConfig>, ServerName<'static>), PluginError> {
     let trust = match pem(tls.ca_data.as_ref(), tls.ca_file.as_ref())? {
-        Some(_) if tls.insecure => return Err("a CA and `insecure` exclude each other".to_owned()),
+        Some(_) if tls.insecure => return Err("a CA and `insecure` exclude each other".into()),
         Some(authorities) => Trust::bundle(&authorities).map_err(said)?,
         None if tls.insecure => Trust::insecure(),
         None => Trust::system(),
@@ -97,17 +97,17 @@ fn secure(tls: &Tls, host: &str) -> Result<(Arc<ClientConfig>, ServerName<'stati
     let config = match (certificate, pem(tls.key_data.as_ref(), tls.key_file.as_ref())?) {
         (Some(certificate), Some(key)) => trust.with_identity(&certificate, &key).map_err(said)?,
         (None, None) => trust.anonymous(),
-        _ => return Err("a certificate and its key are needed together".to_owned()),
+        _ => return Err("a certificate and its key are needed together".into()),
     };
     let name = ServerName::try_from(tls.server_name.as_deref().unwrap_or(host).to_owned()).map_err(said)?;
     Ok((Arc::new(config), name))
 }
 
-fn pem(data: Option<&String>, file: Option<&PathBuf>) -> Result<Option<Vec<u8>>, String> {
+fn pem(data: Option<&String>, file: Option<&PathBuf>) -> Result<Option<Vec<u8>>, PluginError> {
     match (data, file) {
-        (Some(data), _) => STANDARD.decode(data).map(Some).map_err(said),
+        (Some(data), _) => Ok(Some(STANDARD.decode(data)?)),
         (None, Some(file)) => {
-            std::fs::read(file).map(Some).map_err(|why| format!("{}: {why}", file.display()))
+            std::fs::read(file).map(Some).map_err(|why| format!("{}: {why}", file.display()).into())
         }
         (None, None) => Ok(None),
     }

@@ -109,12 +109,17 @@ pub(crate) async fn start(mut plan: Plan) -> Result<ControlPlane, Error> {
         api.add_report(backups);
     }
     api.add_report(Arc::new(crate::metrics::Report(etcd_api.as_ref().map(|(_, routes)| routes.clone()))));
-    let rotating_ca = ca.as_ref().map(tokio::sync::watch::Sender::subscribe);
+    let (published_ca, rotating_ca) = tokio::sync::watch::channel(pki.ca().to_owned());
     if let (Some(ca), Some((member, etcd))) = (ca, etcd_api.clone()) {
+        let on_change = Box::new(move |pki: &Pki| {
+            ca.send_replace(crate::built_in::cluster_ca(pki));
+            published_ca.send_replace(pki.ca().to_owned());
+        });
         let client = client::Client::new(Arc::new(as_admin(&api)));
         let (options, registry, api) = (this.clone(), registry.clone(), api.clone());
         let rotator =
-            operations::rotation::Rotator { options, registry, api, client, member, etcd, ca }.serve(&server);
+            operations::rotation::Rotator { options, registry, api, client, member, etcd, on_change }
+                .serve(&server);
         tasks.spawn("key rotation", rotator.follow(stop.clone()).map(Ok).boxed());
     }
     // A server that joins is sent the files of the keys, and one in memory has none.

@@ -12,7 +12,7 @@ use network::announce;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info};
 
-use crate::Options;
+use crate::{Error, Options};
 
 /// How often the holder checks that it still serves, and renews and announces the address.
 const RENEW: Duration = Duration::from_millis(500);
@@ -23,20 +23,23 @@ const PATIENCE: Duration = Duration::from_secs(2);
 const LIFETIME: Duration = Duration::from_secs(4);
 
 /// Says why a server with these options could not serve at its virtual address.
-pub(crate) fn check(options: &Options) -> Result<(), String> {
+pub(crate) fn check(options: &Options) -> Result<(), Error> {
     let Some(address) = options.virtual_ip else { return Ok(()) };
     let listen = options.listen.ip();
     if !options.etcd_servers.is_empty() {
-        return Err(
+        return Err(Error::Options(
             "a virtual address follows the leader of the store, so it cannot be used with etcdServers"
                 .to_owned(),
-        );
+        ));
     }
     if !listen.is_unspecified() || address.is_ipv6() && listen.is_ipv4() {
         let all = if address.is_ipv4() { "0.0.0.0" } else { "[::]" };
-        return Err(format!("to serve at the virtual address {address}, listen on {all}, not on {listen}"));
+        return Err(Error::Options(format!(
+            "to serve at the virtual address {address}, listen on {all}, not on {listen}"
+        )));
     }
-    announce::check(address).map_err(|why| format!("the virtual IP cannot be used: {}", chain(&why)))
+    announce::check(address)
+        .map_err(|why| Error::Options(format!("the virtual IP cannot be used: {}", chain(&why))))
 }
 
 /// Holds the address whenever this server leads and is ready, until `stop`.
@@ -91,7 +94,7 @@ mod tests {
     fn a_server_must_listen_where_its_virtual_address_will_be() {
         let refusal = |listen: &str, address: &str| {
             let (listen, virtual_ip) = (listen.parse().unwrap(), address.parse().ok());
-            check(&Options { listen, virtual_ip, ..Options::default() }).unwrap_err()
+            check(&Options { listen, virtual_ip, ..Options::default() }).unwrap_err().to_string()
         };
         assert!(refusal("10.0.0.1:6443", "10.0.0.100").contains("listen on 0.0.0.0"));
         assert!(refusal("0.0.0.0:6443", "fd00::100").contains("listen on [::]"));

@@ -11,6 +11,12 @@ pub const NODES: &str = "system:nodes";
 pub const PLUGINS: &str = "system:kontiki:plugins";
 /// Annotation by which a node, or an administrator, asks that the node be removed from the cluster.
 pub const LEAVING: &str = "kontiki.io/leaving";
+/// Group of the bootstrap tokens that nodes join with.
+pub const NODE_TOKENS: &str = "system:bootstrappers:kontiki:nodes";
+/// Group of the bootstrap tokens that servers join with.
+pub const SERVER_TOKENS: &str = "system:bootstrappers:kontiki:servers";
+/// Label of the Lease that each server keeps in `kube-system`.
+pub const SERVER_LEASE: &str = "kontiki.io/server";
 /// Namespace in which a ConfigMap with the name of a node records that it has left.
 pub const LEFT_NAMESPACE: &str = "kube-node-lease";
 /// Annotation of a Node: the public key of the machine that joined under this name.

@@ -191,8 +191,17 @@ impl Client {
     /// Reads all objects of a namespace (empty: of the cluster) that match a label selector (empty: all).
     pub async fn list<K: Object>(&self, namespace: &str, label_selector: &str) -> Result<Vec<K>, Error> {
         let options = ListOptions { label_selector: label_selector.to_owned(), ..ListOptions::default() };
+        self.list_with(namespace, &options).await
+    }
+
+    /// The same with further options, such as a field selector.
+    pub async fn list_with<K: Object>(
+        &self,
+        namespace: &str,
+        options: &ListOptions,
+    ) -> Result<Vec<K>, Error> {
         let scope = Scope { resource: resource_of::<K>(), namespace: namespace.to_owned() };
-        let (items, _) = list_all(&*self.objects, &scope, &options).await.map_err(|s| {
+        let (items, _) = list_all(&*self.objects, &scope, options).await.map_err(|s| {
             let target = Target { scope: scope.clone(), name: String::new(), subresource: String::new() };
             failed("list", &target, s)
         })?;

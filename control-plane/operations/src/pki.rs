@@ -133,12 +133,6 @@ impl Pki {
         &self.cross
     }
 
-    /// What the controllers publish and sign with.
-    pub fn cluster_ca(&self) -> controllers::ClusterCa {
-        let key = controllers::Secret(self.ca_key().to_owned());
-        controllers::ClusterCa { certificates: self.trusted.clone(), key }
-    }
-
     /// The keys whose service account tokens are accepted, as PEM. The first one signs.
     pub fn service_account_keys(&self) -> Vec<String> {
         let signing = api::pem::key_blocks(&self.signing_key).next();

@@ -10,11 +10,8 @@ use std::{collections::BTreeMap, io, net::SocketAddr, time::Duration};
 
 use api::{
     GroupVersionResource, Reason, Status,
+    identity::{CERTIFIED_ADDRESSES, SERVER_LEASE},
     objects::{Scope, Target},
-};
-use controllers::{
-    ClusterCa,
-    joining::{CERTIFIED_ADDRESSES, SERVER_LEASE},
 };
 use futures::future::{BoxFuture, join_all};
 use jiff::Timestamp;
@@ -48,7 +45,7 @@ pub struct Presence {
     address: SocketAddr,
     annotations: Value,
     settings: Settings,
-    rotating_ca: Option<watch::Receiver<ClusterCa>>,
+    rotating_ca: Option<watch::Receiver<String>>,
     member: Option<store::Handle>,
     connect: Connect,
     renewed: Option<Instant>,
@@ -89,8 +86,8 @@ impl Presence {
     }
 
     /// Publishes the cluster CA anew when it is rotated.
-    pub fn following(self, rotating_ca: Option<watch::Receiver<ClusterCa>>) -> Self {
-        Self { rotating_ca, ..self }
+    pub fn following(self, ca: watch::Receiver<String>) -> Self {
+        Self { rotating_ca: Some(ca), ..self }
     }
 
     /// Keeps our Lease and the published addresses up to date until shutdown.
@@ -115,7 +112,7 @@ impl Presence {
         }
         let live = self.live().await?;
         if let Some(ca) = self.rotating_ca.as_mut().filter(|ca| ca.has_changed().unwrap_or(false)) {
-            self.settings.ca.clone_from(&ca.borrow_and_update().certificates);
+            self.settings.ca.clone_from(&ca.borrow_and_update());
             self.is_published = false;
         }
         if !self.is_published || live != self.settings.servers {

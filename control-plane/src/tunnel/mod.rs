@@ -37,8 +37,6 @@ const PATH: &str = "/kontiki/tunnel";
 const PROTOCOL: &str = "kontiki-tunnel";
 /// How often the list of servers in memory and the client certificate are looked at.
 const CHECK: Duration = Duration::from_secs(1);
-/// Longest wait for TCP and TLS. Short, so that a server is found soon after its machine is back.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longest wait for the upgrade. A server that is starting holds a request for up to 20 s.
 const UPGRADE_TIMEOUT: Duration = Duration::from_secs(25);
 /// A server waits 5 s for a tunnel before it gives a connection up.
@@ -175,10 +173,7 @@ impl Tunnels {
     async fn open(&self, address: &str) -> Result<Upgraded, Failure> {
         let tls = self.options.tls().map_err(broken)?;
         let client = operations::http::Client::new(&tls).map_err(broken)?;
-        let stream =
-            timeout(CONNECT_TIMEOUT, client.connect(address)).await.map_err(broken)?.map_err(broken)?;
-        // Small frames of interactive sessions must not wait for one another.
-        stream.get_ref().0.set_nodelay(true).map_err(broken)?;
+        let stream = client.connect(address).await.map_err(broken)?;
         let (mut sender, connection) = http_client::handshake(Box::new(stream)).await.map_err(broken)?;
         let request = Request::get(PATH)
             .header(header::HOST, "localhost")

@@ -146,7 +146,7 @@ async fn ask<T: DeserializeOwned>(
         // Anew each time: the CA that issues the command's own certificate changes.
         let admin = Admin::of(data_dir, port, USER).map_err(|why| Error::Refused(chain(&why)))?;
         let has_begun = is_step && !request.may_begin;
-        let why = match admin.ask(method.clone(), &request.path(), None).await {
+        let why = match admin.ask(method.clone(), &request.path()).await {
             Ok(answer) => return Ok(answer),
             Err(Refused { code: 429 | 503, .. }) if Instant::now() < deadline => None,
             Err(Connection { .. } | Refused { code: 500.., .. })

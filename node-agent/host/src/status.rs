@@ -6,10 +6,12 @@ use std::{
     time::Duration,
 };
 
+use api::objects::{ListOptions, Scope};
 use async_recursion::async_recursion as boxed;
-use client::{error::chain, grpc::ClientTls};
+use client::{error::chain, grpc::ClientTls, typed};
 use futures::future::join_all;
 use http::{Method, Uri};
+use k8s_openapi::api::core::v1;
 use operations::{
     backup,
     http::{Client, Error},
@@ -17,8 +19,7 @@ use operations::{
     pki::Pki,
     upgrade::{Phase, Upgrade},
 };
-use serde::Serialize;
-use serde_json::Value;
+use serde::{Serialize, de::DeserializeOwned};
 use tokio::{net::TcpStream, time::timeout};
 
 use crate::{
@@ -157,8 +158,7 @@ async fn survey(access: Result<Access, String>, server_dir: Option<&Path>) -> St
     status.servers = join_all(access.known.iter().map(|address| access.server(address.clone(), None))).await;
     if let Some(port) = access.own_port {
         let asked = first_ready(&status.servers).unwrap_or_else(|| loopback(port));
-        let members = access.get(&asked, apiserver::membership::PATH).await.ok();
-        if let Some(members) = members.and_then(|members| serde_json::from_value::<Servers>(members).ok()) {
+        if let Ok(members) = access.get::<Servers>(&asked, apiserver::membership::PATH).await {
             status.api = first_ready(&status.servers);
             let is_alone = members.servers.len() == 1;
             let servers = members.servers.into_iter().map(|member| access.member(member, port, is_alone));
@@ -172,15 +172,14 @@ async fn survey(access: Result<Access, String>, server_dir: Option<&Path>) -> St
     }
     status.api = status.api.take().or_else(|| first_ready(&status.servers));
     let Some(api) = status.api.clone() else { return status };
-    match access.get(&api, &format!("/api/v1/nodes?limit={NODES_MAX}")).await {
-        Ok(list) => status.nodes = Some(items(&list["items"]).map(node).collect()),
+    match in_time(&api, access.nodes(&api)).await {
+        Ok(nodes) => status.nodes = Some(nodes),
         Err(why) => status.errors.push(format!("cannot list the Nodes: {why}")),
     }
     if access.own_port.is_some() {
-        match access.get(&api, Upgrade::PATH).await.map(serde_json::from_value::<Upgrade>) {
-            Ok(Ok(upgrade)) => status.upgrade = Some((upgrade.status.phase, upgrade.status.message)),
-            Err(Error::Refused { code: 404, .. }) => {}
-            Ok(Err(why)) => status.errors.push(format!("cannot read the upgrade: {why}")),
+        let read = async { Ok(Upgrade::find(&access.client.objects(&api).await?).await?) };
+        match in_time(&api, read).await {
+            Ok(found) => status.upgrade = found.map(|found| (found.status.phase, found.status.message)),
             Err(why) => status.errors.push(format!("cannot read the upgrade: {why}")),
         }
     }
@@ -195,24 +194,21 @@ fn loopback(port: u16) -> String {
     format!("127.0.0.1:{port}")
 }
 
-fn items(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
+async fn in_time<T>(address: &str, request: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    timeout(ANSWER_TIMEOUT, Box::pin(request)).await.unwrap_or_else(|_| Err(Error::timeout(address)))
 }
 
-fn node(object: &Value) -> Node {
-    let conditions = items(&object["status"]["conditions"]).filter(|condition| condition["status"] == "True");
-    let conditions: Vec<&str> = conditions.filter_map(|condition| condition["type"].as_str()).collect();
-    let internal = items(&object["status"]["addresses"]).filter(|address| address["type"] == "InternalIP");
+fn node(object: v1::Node) -> Node {
+    let status = object.status.unwrap_or_default();
+    let conditions = status.conditions.into_iter().flatten().filter(|condition| condition.status == "True");
+    let conditions: Vec<String> = conditions.map(|condition| condition.type_).collect();
+    let internal = status.addresses.iter().flatten().filter(|address| address.type_ == "InternalIP");
     Node {
-        name: object["metadata"]["name"].as_str().unwrap_or_default().to_owned(),
-        ready: conditions.contains(&"Ready"),
-        pressures: conditions
-            .into_iter()
-            .filter(|kind| kind.ends_with("Pressure"))
-            .map(str::to_owned)
-            .collect(),
-        addresses: internal.filter_map(|address| address["address"].as_str()?.parse().ok()).collect(),
-        pod_cidr: object["spec"]["podCIDR"].as_str().and_then(|cidr| cidr.parse().ok()),
+        name: object.metadata.name.unwrap_or_default(),
+        ready: conditions.iter().any(|kind| kind == "Ready"),
+        pressures: conditions.into_iter().filter(|kind| kind.ends_with("Pressure")).collect(),
+        addresses: internal.filter_map(|address| address.address.parse().ok()).collect(),
+        pod_cidr: object.spec.and_then(|spec| spec.pod_cidr?.parse().ok()),
     }
 }
 
@@ -253,22 +249,27 @@ impl Access {
         Ok(Self { client, known: vec![loopback(port)], own_port: Some(port) })
     }
 
-    pub(crate) async fn get(&self, address: &str, path: &str) -> Result<Value, Error> {
-        let answer = timeout(ANSWER_TIMEOUT, Box::pin(self.client.ask(Method::GET, address, path, None)));
-        let late = || Error::Connection { address: address.to_owned(), why: "no answer in time".to_owned() };
-        answer.await.unwrap_or_else(|_| Err(late()))
+    pub(crate) async fn get<T: DeserializeOwned>(&self, address: &str, path: &str) -> Result<T, Error> {
+        in_time(address, self.client.ask(Method::GET, address, path)).await
+    }
+
+    async fn nodes(&self, address: &str) -> Result<Vec<Node>, Error> {
+        let scope = Scope { resource: typed::resource_of::<v1::Node>(), namespace: String::new() };
+        let options = ListOptions { limit: NODES_MAX as _, ..ListOptions::default() };
+        let page = self.client.objects(address).await?.objects().list(&scope, &options).await?;
+        page.items.iter().map(|item| Ok(node(typed::decode(item)?))).collect()
     }
 
     async fn state(&self, address: &str) -> State {
-        match self.get(address, "/readyz").await {
-            // The answer is not JSON.
-            Ok(_) | Err(Error::Refused { code: 200, .. }) => State::Ready,
-            Err(Error::Refused { code: 401 | 403, message }) => State::Untrusted(message),
-            Err(Error::Refused { .. }) => State::NotReady,
-            Err(Error::Untrusted { why, .. } | Error::Tls(why)) => State::Untrusted(why),
-            // TLS 1.3 tells a client only after the handshake that its certificate was refused.
-            Err(Error::Connection { why, .. }) if why.contains("alert") => State::Untrusted(why),
-            Err(Error::Connection { why, .. }) => State::Unreachable(why),
+        match in_time(address, self.client.ask_bytes(Method::GET, address, "/readyz")).await {
+            Ok(_) => State::Ready,
+            Err(Error::Refused { code: 401 | 403, message, .. }) => State::Untrusted(message),
+            Err(Error::Refused { .. } | Error::Decode(_) | Error::NoServer) => State::NotReady,
+            Err(Error::Untrusted { why, .. } | Error::Tls(why)) => State::Untrusted(why.to_string()),
+            Err(Error::Connection { why, .. }) if operations::http::is_tls_alert(&*why) => {
+                State::Untrusted(chain(&*why))
+            }
+            Err(Error::Connection { why, .. }) => State::Unreachable(chain(&*why)),
         }
     }
 

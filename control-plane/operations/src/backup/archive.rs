@@ -23,7 +23,6 @@ use age::{DecryptError, Decryptor, Encryptor, stream::StreamWriter};
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::{Buf as _, Bytes};
-use client::error::chain;
 use serde::{Deserialize, Serialize};
 use store::backup::{Header, image::Decoder};
 
@@ -99,7 +98,7 @@ impl Reader {
     pub(super) fn open(input: Box<dyn Read>, key: &Key) -> Result<(Self, Manifest), Error> {
         let mut reader = Self::after_header(input, key)?;
         let manifest = serde_json::from_slice(&reader.line()?);
-        let manifest = manifest.map_err(|why| Error::Refused(format!("cannot read the manifest: {why}")))?;
+        let manifest = manifest.map_err(Error::ReadManifest)?;
         Ok((reader, manifest))
     }
 
@@ -111,9 +110,7 @@ impl Reader {
         }
         // A shorter file is reported as cut off.
         if !iter::zip(&head, b"age-encryption.org/").all(|(found, expected)| found == expected) {
-            let why =
-                "this is no backup of a server; for a snapshot of the store, see `kontiki snapshot restore`";
-            return Err(Error::Refused(why.to_owned()));
+            return Err(Error::NotAnArchive);
         }
         let identity: &dyn age::Identity = &key.0;
         // age sets no bound, so the header must first parse from `head` alone.
@@ -198,7 +195,7 @@ fn unreadable(why: io::Error) -> Error {
     match why.kind() {
         io::ErrorKind::UnexpectedEof => damaged("it is cut off"),
         io::ErrorKind::InvalidData => damaged("it was changed or is cut off"),
-        _ => Error::Refused(format!("cannot read the backup: {}", chain(&why))),
+        _ => Error::Read(why),
     }
 }
 

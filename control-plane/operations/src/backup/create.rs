@@ -58,26 +58,23 @@ impl Job {
     /// Returns the size of the archive.
     fn write(&self, location: &Location, entry: &Entry, key: &Key) -> Result<u64, Error> {
         let (keys, files) = (self.keys()?, self.files()?);
-        let of_store = |why: store_client::Error| Error::Refused(format!("cannot take a snapshot: {why}"));
-        let mut pieces = self.store.maintenance().image().map_err(of_store)?;
+        let mut pieces = self.store.maintenance().image().map_err(Error::Store)?;
         let mut next = || match pieces.blocking_recv() {
-            _ if self.stop.is_cancelled() => Err(Error::Refused("the server stops".to_owned())),
-            Some(piece) => piece.map_err(of_store),
-            None => {
-                Err(Error::Refused("the store gave up the snapshot: the location is too slow".to_owned()))
-            }
+            _ if self.stop.is_cancelled() => Err(Error::Stopping),
+            Some(piece) => piece.map_err(Error::Store),
+            None => Err(Error::TooSlow),
         };
         let (mut piece, mut left) = next()?;
         // The snapshot is fixed now. It may hold Secrets that only a key opens which a rotation has just added.
         if self.keys()? != keys {
-            return Err(Error::Refused("the cluster's keys have just changed: try again".to_owned()));
+            return Err(Error::KeysChanged);
         }
         let version = env!("CARGO_PKG_VERSION").to_owned();
         let members = self.store.raft().status().members;
         let peer_urls = members.into_values().map(|(member, _)| member.peer_url).collect();
         let manifest = Manifest { version, source: self.source.clone(), peer_urls, keys, files };
         let manifest = serde_json::to_vec(&manifest);
-        let manifest = manifest.map_err(|why| Error::Refused(format!("cannot write the manifest: {why}")))?;
+        let manifest = manifest.map_err(Error::WriteManifest)?;
         let output = Output { writer: location.create(entry, left + manifest.len() as u64)?, bytes: 0 };
         let cause = |why: io::Error| why.downcast().unwrap_or_else(Error::Encrypt);
         let mut archive = archive::begin(output, key, &manifest).map_err(cause)?;
@@ -130,9 +127,7 @@ fn read_whole(root: &Path, room: &mut u64) -> Result<BTreeMap<PathBuf, String>, 
     let (mut files, mut left) = (BTreeMap::new(), *room);
     for path in files_below(root, DEPTH_MAX)? {
         let bytes = fs::metadata(&path).map_err(failed("read", &path))?.len();
-        left = left.checked_sub(bytes).ok_or_else(|| {
-            Error::Refused(format!("the configuration has more than {} MiB", FILES_BYTES_MAX >> 20))
-        })?;
+        left = left.checked_sub(bytes).ok_or(Error::TooLarge(FILES_BYTES_MAX >> 20))?;
         let content = STANDARD.encode(read(&path)?);
         files.insert(std::path::absolute(&path).unwrap_or(path), content);
     }
@@ -144,9 +139,7 @@ fn read_whole(root: &Path, room: &mut u64) -> Result<BTreeMap<PathBuf, String>, 
 /// same id, whose backups must not replace those with the data.
 fn prune(location: &Location, name: &str, key: &Key, revision: i64) -> Result<(), Error> {
     match archive::revision(location.read(name)?, key) {
-        Ok(theirs) if theirs > revision => Err(Error::Refused(format!(
-            "it has revision {theirs} and the store only {revision}, so the store has lost data: restore it, or delete it by hand"
-        ))),
+        Ok(theirs) if theirs > revision => Err(Error::AheadOfStore(theirs, revision)),
         Ok(_) | Err(Error::Damaged(_)) => location.delete(name),
         Err(why) => Err(why),
     }
@@ -173,9 +166,7 @@ impl Write for Output {
 /// The regular files at or below a path. One that cannot be looked at counts as a file, so that reading it says why.
 fn files_below(path: &Path, depth: usize) -> Result<Vec<PathBuf>, Error> {
     match fs::metadata(path) {
-        Ok(found) if found.is_dir() && depth == 0 => {
-            Err(Error::Refused(format!("{} is more than {DEPTH_MAX} directories deep", path.display())))
-        }
+        Ok(found) if found.is_dir() && depth == 0 => Err(Error::TooDeep(path.to_owned(), DEPTH_MAX)),
         Ok(found) if found.is_dir() => {
             let mut files = Vec::new();
             for entry in fs::read_dir(path).map_err(failed("list", path))? {

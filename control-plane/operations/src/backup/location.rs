@@ -86,7 +86,7 @@ impl Location {
     pub fn open(text: &str, options: &Options) -> Result<Self, Error> {
         let kind = match text.strip_prefix("s3://") {
             None if text.contains("://") => {
-                return Err(Error::Refused(format!("{text} is neither a directory nor s3://BUCKET/PREFIX")));
+                return Err(Error::UnknownScheme(text.to_owned()));
             }
             None => Kind::Directory(text.into()),
             Some(rest) => {
@@ -130,9 +130,11 @@ impl Location {
     pub fn newest(&self, key: &Key) -> Result<String, Error> {
         let entries = self.list()?;
         let others = entries.len();
-        entries.into_iter().rfind(|entry| entry.is_for(key)).map(|entry| entry.name).ok_or_else(|| {
-            Error::Refused(format!("{} has no backup for this key, and {others} for other keys", self.text))
-        })
+        entries
+            .into_iter()
+            .rfind(|entry| entry.is_for(key))
+            .map(|entry| entry.name)
+            .ok_or_else(|| Error::NoBackup(self.text.clone(), others))
     }
 
     /// Reads an archive to its end, and checks all of it.
@@ -214,10 +216,8 @@ fn check_room(dir: &Path, bytes: u64) -> Result<(), Error> {
     if free >= needed {
         return Ok(());
     }
-    let (dir, free, needed) = (dir.display(), free >> 20, needed.div_ceil(1 << 20));
-    Err(Error::Refused(format!(
-        "{dir} has {free} MiB free, and a backup needs {needed} with its margin: make room, or set --backup-location"
-    )))
+    let (dir, free, needed) = (dir.to_owned(), free >> 20, needed.div_ceil(1 << 20));
+    Err(Error::NoSpace(dir, free, needed))
 }
 
 /// Names and sizes. A directory that does not exist has none.

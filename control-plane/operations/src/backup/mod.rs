@@ -19,6 +19,7 @@
 
 mod archive;
 mod create;
+mod error;
 pub mod fence;
 mod key;
 mod location;
@@ -37,6 +38,7 @@ use std::{
 };
 
 pub use archive::{Manifest, Verified};
+pub use error::Error;
 pub use key::Key;
 pub use location::{Entry, Location};
 pub use s3::S3Error;
@@ -143,50 +145,6 @@ impl Status {
     }
 }
 
-/// Why a backup could not be made, read or restored.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum Error {
-    /// What was asked for cannot be done.
-    #[error("{0}")]
-    Refused(String),
-    /// The archive is not what was written.
-    #[error("the backup is damaged: {0}")]
-    Damaged(String),
-    /// The S3 server was not reached, or refused.
-    #[error("S3: {0}")]
-    S3(S3Error),
-    /// The text is not a backup key.
-    #[error("this is no backup key: one begins with AGE-SECRET-KEY-1")]
-    InvalidKey,
-    /// The archive is encrypted to another key.
-    #[error("the backup was made with another key than this one (id {given})")]
-    WrongKey {
-        /// The id of the key that was tried, as in the names of archives.
-        given: String,
-    },
-    /// The archive decrypts, but lacks the proof that its author had the private key.
-    #[error("the file is encrypted to this key, but is forged or in an unknown format")]
-    NotAuthentic,
-    /// The archive or key predates the use of age.
-    #[error(
-        "this backup or backup key is from a development version before 0.1, whose format is not supported"
-    )]
-    OldFormat,
-    /// Encryption failed.
-    #[error("cannot encrypt the backup")]
-    Encrypt(#[source] io::Error),
-    /// A file of this machine.
-    #[error(transparent)]
-    File(#[from] FileError),
-    /// The snapshot of the store.
-    #[error(transparent)]
-    Snapshot(#[from] store::backup::Error),
-    /// The cluster's keys.
-    #[error(transparent)]
-    Pki(#[from] crate::pki::Error),
-}
-
 /// The status that the server of this directory wrote last; it need not run. `None` if it has never had backups.
 pub fn status(data_dir: &Path) -> Result<Option<Status>, Error> {
     read_json(&data_dir.join(STATE).join(STATUS))
@@ -194,10 +152,7 @@ pub fn status(data_dir: &Path) -> Result<Option<Status>, Error> {
 
 /// The server of this directory, as it was last started.
 pub fn source(data_dir: &Path) -> Result<Source, Error> {
-    read_json(&data_dir.join(STATE).join(SOURCE))?.ok_or_else(|| {
-        let dir = data_dir.display();
-        Error::Refused(format!("no server of this version has run in {dir}: start it, or check --data-dir"))
-    })
+    read_json(&data_dir.join(STATE).join(SOURCE))?.ok_or_else(|| Error::NoServer(data_dir.to_owned()))
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, FileError> {

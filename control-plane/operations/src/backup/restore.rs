@@ -100,10 +100,7 @@ impl Archive {
         // The restored server would supersede the others, although their data is newer.
         let pki = Pki::load(&staging.join("pki"))?;
         if let Some((url, _)) = ask(&self.manifest.peer_urls, &pki, false)?.first() {
-            return Err(Error::Refused(format!(
-                "the server at {url} still runs, and has newer data than a backup. If it has lost its majority, run \
-                 `kontiki restore --from-survivor` there. To go back to this backup, stop all servers first"
-            )));
+            return Err(Error::StillRunning(url.clone()));
         }
         sync(&staging.join("pki"))?;
         let snapshot = staging.join("snapshot");
@@ -152,11 +149,7 @@ pub fn check_empty(data_dir: &Path) -> Result<(), Error> {
     let found = ["store", "pki", "joined.json"].into_iter().find(|name| data_dir.join(name).exists());
     match found.filter(|_| !is_unfinished(data_dir)) {
         None => Ok(()),
-        Some(name) => Err(Error::Refused(format!(
-            "{} exists, and a restore overwrites nothing. To replace this server, run `systemctl stop kontiki` and move {} away",
-            data_dir.join(name).display(),
-            data_dir.display()
-        ))),
+        Some(name) => Err(Error::NotEmpty(data_dir.join(name), data_dir.to_owned())),
     }
 }
 
@@ -174,29 +167,22 @@ fn undo(data_dir: &Path) -> Result<(), Error> {
 
 /// Refuses if a member that this server knows has a majority, or has newer data. The server itself may be running.
 pub fn check_quorum_is_lost(data_dir: &Path) -> Result<(), Error> {
-    fence::check_marker(data_dir).map_err(|why| Error::Refused(why.to_string()))?;
+    fence::check_marker(data_dir)?;
     let source = super::source(data_dir)?;
     let mut urls: Vec<String> = super::read_json(&data_dir.join("store/others.json"))?.unwrap_or_default();
     if urls.is_empty() {
-        return Err(Error::Refused(
-            "this server is its cluster's only one: it needs no other to start".to_owned(),
-        ));
+        return Err(Error::OnlyServer);
     }
     urls.extend(source.peer_url.clone());
     let pki_dir = source.options["pkiDir"].as_str().map_or_else(|| data_dir.join("pki"), PathBuf::from);
     let pki = Pki::load(&pki_dir)?;
     if let Some((url, _)) = ask(&urls, &pki, true)?.first() {
-        return Err(Error::Refused(format!(
-            "the server at {url} has a majority, so the cluster works. To replace a lost server, run `kontiki leave --server NAME` there, \
-             and join a new one"
-        )));
+        return Err(Error::HasQuorum(url.clone()));
     }
     let survivors = ask(&urls, &pki, false)?;
     match ahead_of(source.peer_url.as_deref().unwrap_or_default(), &survivors) {
         None => Ok(()),
-        Some(url) => Err(Error::Refused(format!(
-            "the server at {url} has survived too, and has newer data: run this there. To give that data up, stop that server first"
-        ))),
+        Some(url) => Err(Error::NewerSurvivor(url.to_owned())),
     }
 }
 
@@ -221,7 +207,7 @@ fn ahead_of<'a>(own_url: &str, survivors: &'a [(String, i64)]) -> Option<&'a str
 pub fn from_survivor(data_dir: &Path) -> Result<(Header, PathBuf), Error> {
     let _lock = lock(data_dir)?;
     let Source { name, peer_url, cluster_token, .. } = super::source(data_dir)?;
-    let peer_url = peer_url.ok_or_else(|| Error::Refused("this server has no peers".to_owned()))?;
+    let peer_url = peer_url.ok_or(Error::NoPeers)?;
     let (store, work) = (data_dir.join("store"), data_dir.join("recovering"));
     let kept = data_dir.join(format!("store-before-{}", jiff::Timestamp::now().strftime("%Y%m%dT%H%M%SZ")));
     let recover = || -> Result<Header, Error> {
@@ -309,12 +295,12 @@ async fn delete_object(registry: &Registry, target: Target) -> Result<(), Status
 fn block_on<T>(future: impl Future<Output = T>) -> Result<T, Error> {
     crate::install_crypto();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
-    Ok(runtime.map_err(|why| Error::Refused(format!("cannot start threads: {why}")))?.block_on(future))
+    Ok(runtime.map_err(Error::Threads)?.block_on(future))
 }
 
 fn lock(path: &Path) -> Result<File, Error> {
     let file = File::open(path).map_err(failed("open", path))?;
-    file.try_lock().map_err(|_| Error::Refused(format!("another process uses {}", path.display())))?;
+    file.try_lock().map_err(|_| Error::InUse(path.to_owned()))?;
     Ok(file)
 }
 

@@ -95,19 +95,19 @@ impl Service {
     }
 
     /// Makes a backup, and records how that went.
-    pub(super) async fn back_up(self: &Arc<Self>) -> Result<Made, String> {
+    pub(super) async fn back_up(self: &Arc<Self>) -> Result<Made, Error> {
         let _turn = self.turn.lock().await;
         let made = self.make().await;
         match &made {
             Ok(Made { location, revision, bytes, .. }) => info!(%location, revision, bytes, "backup made"),
-            Err(why) => error!(error = %why, "the backup has failed"),
+            Err(why) => error!(error = chain(why), "the backup has failed"),
         }
         let status = {
             let mut guard = self.status.lock();
             let (status, failures) = &mut *guard;
             *failures += u64::from(made.is_err());
-            status.last = made.clone().ok().or(status.last.take());
-            status.failure = made.clone().err();
+            status.last = made.as_ref().ok().cloned().or(status.last.take());
+            status.failure = made.as_ref().err().map(|why| chain(why));
             status.clone()
         };
         let path = self.state_dir.join(STATUS);
@@ -117,7 +117,7 @@ impl Service {
         made
     }
 
-    async fn make(self: &Arc<Self>) -> Result<Made, String> {
+    async fn make(self: &Arc<Self>) -> Result<Made, Error> {
         let store = &self.job.store;
         let catch_up = async {
             let revision = store.read_revision().await.ok()?;
@@ -127,14 +127,10 @@ impl Service {
             Some(())
         };
         if timeout(QUORUM_TIMEOUT, catch_up).await.ok().flatten().is_none() {
-            let why = "this server reaches no majority, so its data may be old; `kontiki snapshot save` saves it anyway";
-            return Err(why.to_owned());
+            return Err(Error::NoQuorum);
         }
         let service = self.clone();
-        match tokio::task::spawn_blocking(move || service.job.run()).await {
-            Ok(made) => made.map_err(|why| chain(&why)),
-            Err(why) => Err(why.to_string()),
-        }
+        tokio::task::spawn_blocking(move || service.job.run()).await?
     }
 }
 

@@ -38,14 +38,22 @@ const SERVER_TIMEOUT: Duration = Duration::from_secs(3600);
 const ACCEPT_RETRY: Duration = Duration::from_secs(1);
 const ANSWER_BYTES_MAX: u64 = 64 << 10;
 
+/// The answer to [`BACK_UP`].
+#[derive(serde::Serialize, serde::Deserialize)]
+enum Response {
+    Made(Made),
+    Failed(String),
+}
+
 /// Has the running server of this directory make a backup, and returns when that is verified.
 #[boxed]
 pub async fn now(data_dir: &Path) -> Result<Made, Error> {
     let (mut stream, mut answer) = (ask(data_dir, BACK_UP).await?.take(ANSWER_BYTES_MAX), Vec::new());
     within(SERVER_TIMEOUT, stream.read_to_end(&mut answer)).await.map_err(unreachable(data_dir))?;
-    let made: Result<Made, String> = serde_json::from_slice(&answer)
-        .map_err(|_| Error::Refused("the server stopped before the backup was made".to_owned()))?;
-    made.map_err(Error::Refused)
+    match serde_json::from_slice(&answer).map_err(|_| Error::Interrupted)? {
+        Response::Made(made) => Ok(made),
+        Response::Failed(message) => Err(Error::Remote(message)),
+    }
 }
 
 /// Saves a snapshot of the store of that server, which needs no majority for it. It is not encrypted, and has no keys. Blocks on the disk.
@@ -81,12 +89,8 @@ async fn ask(data_dir: &Path, request: u8) -> Result<UnixStream, Error> {
 }
 
 fn unreachable(data_dir: &Path) -> impl FnOnce(io::Error) -> Error + use<> {
-    let dir = data_dir.display().to_string();
-    move |why| {
-        Error::Refused(format!(
-            "cannot reach the server in {dir} ({why}): it must be running, and this needs root"
-        ))
-    }
+    let dir = data_dir.to_owned();
+    move |why| Error::Unreachable(dir, why)
 }
 
 /// Answers clients. Returns only if there can be no socket.
@@ -117,7 +121,8 @@ pub(super) async fn serve(service: &Arc<Service>) {
 async fn answer(service: &Arc<Service>, mut stream: UnixStream) -> io::Result<()> {
     match within(CLIENT_TIMEOUT, stream.read_u8()).await? {
         BACK_UP => {
-            let made = serde_json::to_vec(&service.back_up().await)?;
+            let failed = |why: Error| Response::Failed(client::error::chain(&why));
+            let made = serde_json::to_vec(&service.back_up().await.map_or_else(failed, Response::Made))?;
             within(CLIENT_TIMEOUT, stream.write_all(&made)).await
         }
         SNAPSHOT => {

@@ -109,6 +109,19 @@ impl Record {
     }
 }
 
+/// No interface has the address of this machine any more.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum AddressLost {
+    /// The address was given with this flag.
+    #[error(
+        "this machine no longer has the address {0} that was given with {1}: give the new one, or leave the setting out to have it detected"
+    )]
+    Given(IpAddr, &'static str),
+    /// The address was detected.
+    #[error("this machine no longer has the address {0}, and no other one was found")]
+    Detected(IpAddr),
+}
+
 /// The address of a server or a node.
 #[derive(Clone, Debug)]
 pub struct OwnAddress {
@@ -139,9 +152,9 @@ impl OwnAddress {
         };
         let mut record = match stored.filter(is_meant) {
             Some(stored) => stored,
-            None if wanted.is_unspecified() => Record::new(network.detect(wanted).ok_or_else(|| {
-                Error::Refused(format!("this machine has no default route: give its address with {flag}"))
-            })?),
+            None if wanted.is_unspecified() => {
+                Record::new(network.detect(wanted).ok_or(Error::NoDefaultRoute(flag))?)
+            }
             None => Record::new(wanted),
         };
         record.is_given = given.is_some();
@@ -174,13 +187,11 @@ impl OwnAddress {
     }
 
     /// Says that the machine no longer has the address, and what to do; `None` while all is well.
-    pub fn fault(&self) -> Option<String> {
-        let (Record { address, is_given, was_local, .. }, flag) = (self.record, self.flag);
-        (was_local && !is_local(address)).then(|| match is_given {
-            true => format!(
-                "this machine no longer has the address {address} that was given with {flag}: give the new one, or leave the setting out to have it detected"
-            ),
-            false => format!("this machine no longer has the address {address}, and no other one was found"),
+    pub fn fault(&self) -> Option<AddressLost> {
+        let Record { address, is_given, was_local, .. } = self.record;
+        (was_local && !is_local(address)).then_some(match is_given {
+            true => AddressLost::Given(address, self.flag),
+            false => AddressLost::Detected(address),
         })
     }
 
@@ -258,7 +269,7 @@ mod tests {
         assert_eq!(settle().fault(), None);
         write_json(&dir.path().join(FILE), &Record { was_local: true, ..Record::new(ip(1)) }).unwrap();
         assert_eq!(settle().get(), ip(1));
-        assert!(settle().fault().unwrap().contains("198.51.100.1 that was given with --address"));
+        assert!(settle().fault().unwrap().to_string().contains("198.51.100.1 that was given with --address"));
     }
 
     #[test]

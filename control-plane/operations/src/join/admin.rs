@@ -4,7 +4,6 @@ use std::path::Path;
 
 use client::grpc::ClientTls;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 
 use super::{Error, SERVER_PORT};
 use crate::pki::Pki;
@@ -37,10 +36,7 @@ impl Admin {
     pub(super) fn keys_in(data_dir: &Path) -> Result<Pki, Error> {
         let keys = data_dir.join("pki");
         if !keys.exists() {
-            let dir = data_dir.display();
-            return Err(Error::Refused(format!(
-                "{dir} holds no keys of a cluster: name a server's directory with --data-dir"
-            )));
+            return Err(Error::NoKeys(data_dir.to_owned()));
         }
         Ok(Pki::load(&keys)?)
     }
@@ -60,13 +56,25 @@ impl Admin {
         self.http
     }
 
-    /// What the server answers with success.
+    /// Connects the typed client.
+    pub async fn objects(&self) -> Result<client::Client, crate::http::Error> {
+        self.http.objects(&self.address).await
+    }
+
+    /// Makes one call with the typed client, on a new connection.
+    pub async fn call<T, F>(&self, call: impl FnOnce(client::Client) -> F) -> Result<T, crate::http::Error>
+    where
+        F: Future<Output = Result<T, client::Error>>,
+    {
+        Ok(Box::pin(call(self.objects().await?)).await?)
+    }
+
+    /// Sends a request to an endpoint that is not an object.
     pub async fn ask<T: DeserializeOwned>(
         &self,
         method: http::Method,
         path: &str,
-        body: Option<&Value>,
     ) -> Result<T, crate::http::Error> {
-        self.http.ask(method, &self.address, path, body).await
+        self.http.ask(method, &self.address, path).await
     }
 }

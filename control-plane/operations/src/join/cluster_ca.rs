@@ -4,6 +4,8 @@
 
 use std::collections::BTreeMap;
 
+use k8s_openapi::api::core::v1::Node;
+
 /// Where the ConfigMap is.
 pub(crate) const NAMESPACE: &str = "kube-system";
 /// Annotation of a Node: the generation that the node uses.
@@ -58,9 +60,7 @@ impl Announcement {
         let current = read(&options.ca)?.unwrap_or_default();
         if self.trusted != current {
             let Some(trusted) = endorsed(&self.trusted, &current, &self.cross) else {
-                return Err(Error::Refused(
-                    "the announced CA is not signed by a CA that this node trusts".to_owned(),
-                ));
+                return Err(Error::UnendorsedCa);
             };
             write_private(&options.ca, trusted.as_bytes())?;
         }
@@ -74,9 +74,7 @@ impl Announcement {
             }
             let certificate = read(path)?.unwrap_or_default();
             if !is_issued_by(&certificate, &self.signer) {
-                return Err(Error::Refused(
-                    "the node's new certificate is not of the announced CA".to_owned(),
-                ));
+                return Err(Error::WrongIssuer);
             }
             // For pods that ask nodes and have read `ca.crt` only once, such as a metrics server.
             let chain = crate::pki::with_cross_certificates(&certificate, &self.cross);
@@ -95,9 +93,9 @@ impl Announcement {
             tokio::time::sleep(DRAIN).await;
         }
         // On a new connection, which proves that the files work.
-        let patch = serde_json::json!({"metadata": {"annotations": {CONFIRMED: self.generation}}});
-        let (session, path) = (signing::session(options)?, format!("/api/v1/nodes/{}", options.name));
-        session.ask::<serde_json::Value>(http::Method::PATCH, &path, Some(&patch)).await?;
+        let patch = &serde_json::json!({"metadata": {"annotations": {CONFIRMED: self.generation}}});
+        let (session, name) = (signing::session(options)?, options.name.as_str());
+        session.call(|api| async move { api.merge::<Node>("", name, patch).await }).await?;
         Ok(())
     }
 }

@@ -6,14 +6,15 @@ use std::net::{IpAddr, SocketAddr};
 
 use api::Cidrs;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use k8s_openapi::api::core::v1::ConfigMap;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{Error, address::Network};
 use crate::ServerOptions;
 
-/// Where it is read.
-pub(super) const PATH: &str = "/api/v1/namespaces/kube-public/configmaps/cluster-info";
+pub(crate) const NAMESPACE: &str = "kube-public";
+pub(crate) const NAME: &str = "cluster-info";
 
 /// What all machines of a cluster must agree on, and where its servers are.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -85,15 +86,19 @@ impl Settings {
             json!({"apiVersion": "v1", "kind": "Config", "clusters": [{"name": "", "cluster": cluster}]});
         json!({
             "apiVersion": "v1", "kind": "ConfigMap",
-            "metadata": {"namespace": "kube-public", "name": "cluster-info"},
+            "metadata": {"namespace": NAMESPACE, "name": NAME},
             "data": {"kubeconfig": kubeconfig.to_string(), "settings": json!(self).to_string()},
         })
     }
 
+    /// The address that other machines join with.
+    pub(super) async fn join_address(client: &client::Client) -> Result<String, Error> {
+        Ok(Self::of(&client.get(NAMESPACE, NAME).await?)?.urls().into_iter().next().unwrap_or_default())
+    }
+
     /// Those in the ConfigMap.
-    pub(super) fn of(config_map: &Value) -> Result<Self, Error> {
-        serde_json::from_str(config_map["data"]["settings"].as_str().unwrap_or_default()).map_err(|why| {
-            Error::Refused(format!("the ConfigMap kube-public/cluster-info cannot be understood: {why}"))
-        })
+    pub(crate) fn of(config_map: &ConfigMap) -> Result<Self, Error> {
+        let settings = config_map.data.as_ref().and_then(|data| data.get("settings"));
+        serde_json::from_str(settings.map_or("", String::as_str)).map_err(Error::ClusterInfo)
     }
 }

@@ -10,8 +10,8 @@ use client::{
 };
 use http::Method;
 use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::apimachinery::pkg::version::Info;
 use multicluster::admin;
-use serde_json::Value;
 
 use super::{Admin, Invitation, SERVER_PORT, Token, cluster_info, invitation::host_and_port};
 use crate::pki::Pki;
@@ -26,6 +26,16 @@ pub enum Error {
     /// The keys, the token or the first contact with a server.
     #[error(transparent)]
     Join(#[from] super::Error),
+    /// The token with this ID did not authenticate at the hub.
+    #[error(
+        "the cluster does not take the token {0}: it has expired or was used or deleted. `kontiki clusterset token` makes a new one"
+    )]
+    TokenRejected(String),
+    /// The cluster still serves an earlier version of Kubernetes.
+    #[error(
+        "cluster sets need Kubernetes 1.37: finish the upgrade first, with `kontiki upgrade --finalize`, or by starting the servers with `--upgrade-delay 0s`"
+    )]
+    Version,
     /// The cluster set.
     #[error(transparent)]
     Set(#[from] admin::Error),
@@ -63,16 +73,14 @@ impl Administrator {
     pub async fn init(&self, name: &str) -> Result<String, Error> {
         self.check_version().await?;
         admin::init(&self.client, name).await?;
-        let settings = cluster_info::Settings::of(&self.get(cluster_info::PATH).await?)?;
-        Ok(settings.urls().into_iter().next().unwrap_or_default())
+        Ok(cluster_info::Settings::join_address(&self.client).await?)
     }
 
     /// At the hub: makes a token that admits one cluster, and ends after `lifetime`.
     #[boxed]
     pub async fn token(&self, lifetime: SignedDuration) -> Result<Token, Error> {
         let expires = Timestamp::now().checked_add(lifetime);
-        let expires =
-            expires.map_err(|why| super::Error::Refused(format!("a token cannot live that long: {why}")))?;
+        let expires = expires.map_err(super::Error::Lifetime)?;
         let token = Token::generate(&self.admin.ca)?;
         admin::add_token(&self.client, &token.id, &token.secret, expires).await?;
         Ok(token)
@@ -83,12 +91,7 @@ impl Administrator {
     pub async fn join(&self, name: &str, invitation: &Invitation) -> Result<(), Error> {
         self.check_version().await?;
         let ca = match Box::pin(invitation.accept()).await {
-            Err(super::Error::Refused(why)) => {
-                let why = why
-                    .replace("was deleted", "was used or deleted")
-                    .replace("token create", "clusterset token");
-                return Err(super::Error::Refused(why).into());
-            }
+            Err(super::Error::TokenRejected(id)) => return Err(Error::TokenRejected(id)),
             accepted => accepted?.1.ca,
         };
         let invitation = admin::Invitation {
@@ -101,19 +104,12 @@ impl Administrator {
     }
 
     /// The binary that a rollback returns to knows no cluster sets.
-    async fn check_version(&self) -> Result<(), super::Error> {
-        let version = self.get("/version").await?;
-        let minor = version["emulationMinor"].as_str().and_then(|minor| minor.parse::<u64>().ok());
+    async fn check_version(&self) -> Result<(), Error> {
+        let version: Info = self.admin.ask(Method::GET, "/version").await.map_err(super::Error::from)?;
+        let minor = version.emulation_minor.and_then(|minor| minor.parse::<u64>().ok());
         if minor.is_some_and(|minor| minor >= u64::from(KubernetesVersion::V1_37.minor())) {
             return Ok(());
         }
-        Err(super::Error::Refused(
-            "cluster sets need Kubernetes 1.37: finish the upgrade first, with `kontiki upgrade --finalize`, or by starting the servers with `--upgrade-delay 0s`"
-                .to_owned(),
-        ))
-    }
-
-    async fn get(&self, path: &str) -> Result<Value, super::Error> {
-        Ok(self.admin.ask(Method::GET, path, None).await?)
+        Err(Error::Version)
     }
 }

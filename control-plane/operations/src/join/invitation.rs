@@ -5,9 +5,9 @@ use std::{
     time::Duration,
 };
 
+use client::Client;
 use http_client::tls::Trust;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 use tokio::time::Instant;
 use tracing::info;
 
@@ -31,6 +31,9 @@ pub struct Invitation {
     pub token: Token,
 }
 
+/// Decides whether a failed request is repeated.
+type Retry = fn(&crate::http::Error) -> bool;
+
 /// A way to ask the cluster, as the holder of a token or of a certificate.
 pub(super) struct Session {
     pub(super) http: crate::http::Client,
@@ -47,50 +50,67 @@ impl Invitation {
         let session = Session { http, servers: vec![host_and_port(&self.address)] };
         // A server that has just started knows neither the roles nor the ConfigMap yet.
         let is_early = |why: &crate::http::Error| why.is_transient() || why.is(403) || why.is(404);
-        match session.ask_while(is_early, http::Method::GET, cluster_info::PATH, None).await {
+        let read = |api: Client| async move { api.get(cluster_info::NAMESPACE, cluster_info::NAME).await };
+        match session.call_while(is_early, read).await {
             Ok(found) => Ok((session, Settings::of(&found)?)),
-            Err(why) if why.is(401) => Err(Error::Refused(format!(
-                "the cluster does not take the token {}: it has expired or was deleted. `kontiki token create` makes a new one",
-                self.token.id
-            ))),
+            Err(why) if why.is(401) => Err(Error::TokenRejected(self.token.id.clone())),
             Err(why) => Err(why.into()),
         }
     }
 
     /// The address from which this machine reaches the cluster. `flag` is how people say it if this does not find it.
-    pub(super) async fn own_address(&self, settings: &Settings, flag: &str) -> Result<IpAddr, Error> {
+    pub(super) async fn own_address(&self, settings: &Settings, flag: &'static str) -> Result<IpAddr, Error> {
         let source = |server: SocketAddr| address::source_towards(server.ip());
         let named = tokio::net::lookup_host(host_and_port(&self.address)).await;
         let mut sources =
             named.into_iter().flatten().chain(settings.servers.iter().copied()).filter_map(source);
         let found = sources.find(|own| !own.is_loopback() && Some(*own) != settings.virtual_ip);
-        found.ok_or_else(|| {
-            Error::Refused(format!("cannot find the address of this machine: give it with {flag}"))
-        })
+        found.ok_or(Error::NoAddress(flag))
     }
 }
 
 impl Session {
-    /// What a server answers with success. Servers that are away or not ready are asked again for a while.
+    /// Makes a call with the typed client. Servers that are unreachable or not ready are retried for a while.
+    pub(super) async fn call<T, F>(&self, call: impl Fn(Client) -> F) -> Result<T, crate::http::Error>
+    where
+        F: Future<Output = Result<T, client::Error>>,
+    {
+        self.call_while(crate::http::Error::is_transient, call).await
+    }
+
+    /// The same for an endpoint that is not an object.
     pub(super) async fn ask<T: DeserializeOwned>(
         &self,
         method: http::Method,
         path: &str,
-        body: Option<&Value>,
     ) -> Result<T, crate::http::Error> {
-        self.ask_while(crate::http::Error::is_transient, method, path, body).await
+        self.retry(crate::http::Error::is_transient, |server| self.http.ask(method.clone(), server, path))
+            .await
     }
 
-    async fn ask_while<T: DeserializeOwned>(
+    async fn call_while<T, F>(
         &self,
-        again: fn(&crate::http::Error) -> bool,
-        method: http::Method,
-        path: &str,
-        body: Option<&Value>,
-    ) -> Result<T, crate::http::Error> {
+        again: Retry,
+        call: impl Fn(Client) -> F,
+    ) -> Result<T, crate::http::Error>
+    where
+        F: Future<Output = Result<T, client::Error>>,
+    {
+        let call = &call;
+        self.retry(again, |server| async move { Ok(call(self.http.objects(server).await?).await?) }).await
+    }
+
+    async fn retry<'a, T, F>(
+        &'a self,
+        again: Retry,
+        attempt: impl Fn(&'a str) -> F,
+    ) -> Result<T, crate::http::Error>
+    where
+        F: Future<Output = Result<T, crate::http::Error>>,
+    {
         let deadline = Instant::now() + PATIENCE;
         for (tries, server) in self.servers.iter().cycle().enumerate() {
-            match self.http.ask(method.clone(), server, path, body).await {
+            match Box::pin(attempt(server)).await {
                 Err(why) if again(&why) && Instant::now() < deadline => {
                     if tries + 1 == self.servers.len() {
                         info!(%why, "waiting for a server");
@@ -100,10 +120,7 @@ impl Session {
             }
             tokio::time::sleep(RETRY).await;
         }
-        Err(crate::http::Error::Connection {
-            address: "no address".to_owned(),
-            why: "none is known".to_owned(),
-        })
+        Err(crate::http::Error::NoServer)
     }
 }
 

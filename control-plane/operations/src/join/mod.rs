@@ -17,6 +17,7 @@ pub(crate) mod cluster_ca;
 pub(crate) mod cluster_info;
 #[cfg(feature = "multicluster")]
 pub mod clusterset;
+mod error;
 mod invitation;
 pub mod membership;
 pub mod node;
@@ -31,10 +32,11 @@ mod token;
 pub mod tokens;
 pub mod upkeep;
 
-use std::{net::IpAddr, path::Path};
+use std::path::Path;
 
 pub use admin::Admin;
 pub use cluster_info::Settings;
+pub use error::Error;
 pub use invitation::Invitation;
 use serde::{Serialize, de::DeserializeOwned};
 pub use token::Token;
@@ -47,41 +49,6 @@ pub const SERVER_PORT: u16 = 6443;
 /// The file in a data directory that says as what a machine has joined.
 const JOINED: &str = "joined.json";
 
-/// Why a machine cannot join or leave, or a token cannot be made.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum Error {
-    /// What was asked for contradicts what is there.
-    #[error("{0}")]
-    Refused(String),
-    /// The machine has another address now.
-    #[error("the address of this machine has changed from {old} to {new}: start again to use it")]
-    Moved {
-        /// The address that the process was started with.
-        old: IpAddr,
-        /// The one that was detected.
-        new: IpAddr,
-    },
-    /// A server was not reached, or said no.
-    #[error(transparent)]
-    Server(#[from] crate::http::Error),
-    /// A file of this machine.
-    #[error(transparent)]
-    File(#[from] FileError),
-    /// A key or a certificate.
-    #[error(transparent)]
-    Pki(#[from] apiserver::pki::Error),
-    /// The cluster CA cannot be read, or cannot issue a certificate.
-    #[error(transparent)]
-    Keys(#[from] crate::pki::Error),
-    /// What a node has left in the kernel cannot be removed.
-    #[error("cannot remove the containers and networks of the node")]
-    CleanUp(#[source] Box<dyn std::error::Error + Send + Sync>),
-    /// The options of the node are not valid in this cluster.
-    #[error(transparent)]
-    Options(Box<dyn std::error::Error + Send + Sync>),
-}
-
 /// The machine's name as a node name may be: lower case, DNS characters.
 pub fn hostname() -> String {
     let name = rustix::system::uname().nodename().to_string_lossy().trim().to_ascii_lowercase();
@@ -89,11 +56,6 @@ pub fn hostname() -> String {
         name.chars().map(|c| if c.is_ascii_alphanumeric() || c == '.' { c } else { '-' }).collect();
     let name = name.trim_matches(['-', '.']).to_owned();
     if name.is_empty() { "node".to_owned() } else { name }
-}
-
-/// Why a machine that has not joined cannot use `--join` alone.
-fn no_token() -> Error {
-    Error::Refused("joining needs --token too: `kontiki token create` on a server makes one".to_owned())
 }
 
 /// The text of a file, or `None` if there is no such file.

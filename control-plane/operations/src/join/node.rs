@@ -16,13 +16,13 @@ use std::{
     time::Duration,
 };
 
+use api::{identity::LEAVING, status::CauseType};
 use async_recursion::async_recursion as boxed;
-use controllers::joining::LEAVING;
 use futures::future::BoxFuture;
-use http::Method;
 use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Node;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::time::Instant;
 use tracing::info;
 
@@ -30,7 +30,7 @@ use super::{
     Error, Invitation, JOINED,
     address::OwnAddress,
     cluster_info::Settings,
-    no_token, read_json, remove,
+    read_json, remove,
     signing::{self, Usage},
     write_json,
 };
@@ -92,15 +92,14 @@ pub async fn prepare(
 ) -> Result<Option<Joined>, Error> {
     let dir = options.data_dir.clone();
     let mut joined = match (Joined::read(&dir)?, &invitation) {
-        (None, None) if options.join_address.is_some() => return Err(no_token()),
+        (None, None) if options.join_address.is_some() => return Err(Error::NoToken),
         (None, None) => return Ok(None),
         _ if has_left(&dir) => return Err(left(&dir)),
         (Some(joined), _) => joined,
         (None, Some(invitation)) => join(options, invitation, validate).await?,
     };
     if !options.name.is_empty() && options.name != joined.name {
-        let (dir, name) = (dir.display(), &joined.name);
-        return Err(Error::Refused(format!("{dir} belongs to the node {name}, not to {}", options.name)));
+        return Err(Error::OtherNode(dir, joined.name, options.name.clone()));
     }
     let given = Some(options.address).filter(|address| !address.is_loopback());
     let address = OwnAddress::settle(&dir, given, joined.address, joined.cluster.network(), FLAG)?.get();
@@ -184,7 +183,7 @@ pub async fn leave(
         match lock(dir)? {
             Some(lock) => break lock,
             None if Instant::now() > deadline => {
-                return Err(Error::Refused("the agent does not end".to_owned()));
+                return Err(Error::AgentRunning);
             }
             None => tokio::time::sleep(LEAVE_POLL).await,
         }
@@ -192,11 +191,7 @@ pub async fn leave(
     progress("removing containers and networks");
     clean_up.await?;
     progress(&format!("deleting the node {name}"));
-    delete_node(&options).await.map_err(|why| {
-        Error::Refused(format!(
-            "the cluster still has the node ({why}): try again, or run `kubectl delete node {name}`"
-        ))
-    })?;
+    delete_node(&options).await.map_err(|why| Error::NodeRemains(name.clone(), Box::new(why)))?;
     remove(&dir.join(JOINED))?;
     remove(&options.client_certificate)?;
     remove(&options.server_certificate)
@@ -204,22 +199,20 @@ pub async fn leave(
 
 /// A node may not delete its Node, but may ask the controllers to.
 pub(super) async fn delete_node(options: &NodeOptions) -> Result<(), Error> {
-    let (session, path) = (signing::session(options)?, format!("/api/v1/nodes/{}", options.name));
-    let wish = json!({"metadata": {"annotations": {LEAVING: "true"}}});
-    let mut answer = session.ask::<Value>(Method::PATCH, &path, Some(&wish)).await;
+    let (session, name) = (signing::session(options)?, options.name.as_str());
+    let patch = &json!({"metadata": {"annotations": {LEAVING: "true"}}});
+    let mut answer = session.call(|api| async move { api.merge::<Node>("", name, patch).await }).await;
     let deadline = Instant::now() + LEAVE_PATIENCE;
     while Instant::now() < deadline {
         match answer {
             Ok(_) => tokio::time::sleep(LEAVE_POLL).await,
             // Once its departure is recorded the node may not even read, and the deletion follows.
-            Err(why) if why.is(404) || why.is(403) && why.to_string().contains("has left the cluster") => {
-                return Ok(());
-            }
+            Err(why) if why.is(404) || why.has_cause(CauseType::NodeDeparted) => return Ok(()),
             Err(why) => return Err(why.into()),
         }
-        answer = session.ask(Method::GET, &path, None).await;
+        answer = session.call(|api| async move { api.get("", name).await }).await;
     }
-    Err(Error::Refused("it was not deleted in time".to_owned()))
+    Err(Error::DeletionTimeout)
 }
 
 /// Whether `kontiki leave` was run on this directory.
@@ -229,8 +222,7 @@ pub(super) fn has_left(data_dir: &Path) -> bool {
 
 /// Why the agent does not run then. A service manager starts it again and again, perhaps with a token that is still valid.
 pub(super) fn left(data_dir: &Path) -> Error {
-    let marker = data_dir.join(LEFT);
-    Error::Refused(format!("this node has left its cluster; to join again, delete {}", marker.display()))
+    Error::Left(data_dir.join(LEFT))
 }
 
 /// The lock that the agent holds while it runs; `None` if another process has it.

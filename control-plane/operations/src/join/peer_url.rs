@@ -7,7 +7,7 @@ use std::{net::SocketAddr, time::Duration};
 use apiserver::membership::{self, Membership as _};
 use client::error::chain;
 use http::Method;
-use serde_json::Value;
+use serde::de::IgnoredAny;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
@@ -21,6 +21,20 @@ use super::{
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 /// Longest wait for one server. It is more than an election takes.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// Why the peer URL was not changed.
+#[derive(Debug, thiserror::Error)]
+enum Error {
+    #[error(transparent)]
+    Credentials(#[from] super::Error),
+    #[error(transparent)]
+    Refused(#[from] api::Status),
+    #[error(
+        "a majority of the servers must run at addresses that the cluster knows; name one with --join if it has moved too ({})",
+        .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
+    )]
+    NoMajority(Vec<crate::http::Error>),
+}
 
 /// Keeps the peer URL of this server's member correct. All servers serve the API on `port`. Never ends.
 pub async fn maintain(members: Members, port: u16) {
@@ -37,7 +51,7 @@ pub async fn maintain(members: Members, port: u16) {
             let others = others.iter().filter_map(|member| api_address(member.peer_ur_ls.first()?, port));
             let joined = members.options.join_address.as_deref().map(host_and_port);
             let servers: Vec<String> = joined.into_iter().chain(others).collect();
-            match request(&members, &servers, &identity(cluster, id), &url).await {
+            match request(&members, &servers, &identity(cluster, id), &url).await.map_err(|why| chain(&why)) {
                 Ok(()) if is_wrong => {
                     info!(peer_url = url, "the cluster knows the new address of this server")
                 }
@@ -58,25 +72,21 @@ pub async fn maintain(members: Members, port: u16) {
 }
 
 /// Asks the other servers, and at last this one: it may be alone, or lead.
-async fn request(members: &Members, servers: &[String], identity: &str, url: &str) -> Result<(), String> {
+async fn request(members: &Members, servers: &[String], identity: &str, url: &str) -> Result<(), Error> {
     let path = membership::update_path(&members.options.name, identity, url);
     let mut failures = Vec::new();
     for server in servers {
-        let admin = Admin::at(&members.options.pki_dir, server.clone(), "kontiki-server");
-        let admin = admin.map_err(|why| chain(&why))?;
-        match timeout(ATTEMPT_TIMEOUT, admin.ask::<Value>(Method::PUT, &path, None)).await {
+        let admin = Admin::at(&members.options.pki_dir, server.clone(), "kontiki-server")?;
+        match timeout(ATTEMPT_TIMEOUT, admin.ask::<IgnoredAny>(Method::PUT, &path)).await {
             Ok(Ok(_)) => return Ok(()),
-            Ok(Err(why)) => failures.push(why.to_string()),
-            Err(_) => failures.push(format!("{server} does not answer")),
+            Ok(Err(why)) => failures.push(why),
+            Err(_) => failures.push(crate::http::Error::timeout(server)),
         }
     }
     match timeout(ATTEMPT_TIMEOUT, members.update(identity, url)).await {
         Ok(Ok(())) => Ok(()),
-        Ok(Err(why)) if failures.is_empty() => Err(why.message),
-        Ok(Err(_)) | Err(_) => Err(format!(
-            "a majority of the servers must run at addresses that the cluster knows; name one with --join if it has moved too ({})",
-            failures.join("; ")
-        )),
+        Ok(Err(why)) if failures.is_empty() => Err(why.into()),
+        Ok(Err(_)) | Err(_) => Err(Error::NoMajority(failures)),
     }
 }
 

@@ -7,9 +7,7 @@ use api::{
     revocation::{List, NAME, NAMESPACE},
 };
 use async_recursion::async_recursion as boxed;
-use http::Method;
 use k8s_openapi::api::core::v1::ConfigMap;
-use serde_json::{Value, json};
 
 use super::Admin;
 
@@ -32,9 +30,15 @@ pub enum Revoked {
 /// Why the list cannot be read or changed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// What was given names no certificate.
-    #[error("{0}")]
-    Invalid(String),
+    /// The certificate cannot be parsed.
+    #[error(transparent)]
+    Certificate(Box<dyn std::error::Error + Send + Sync>),
+    /// The text is not a serial number.
+    #[error("{0:?} is not a serial number in hexadecimal")]
+    Serial(String),
+    /// The user name is malformed or reserved.
+    #[error("the certificates of the user {0:?} cannot be revoked")]
+    User(String),
     /// The server was not reached, or said no.
     #[error(transparent)]
     Server(#[from] crate::http::Error),
@@ -52,61 +56,51 @@ impl Revocations {
     /// The lines of the list, by their kind: `serials` and `users`.
     #[boxed]
     pub async fn list(&self) -> Result<BTreeMap<String, String>, Error> {
-        Ok(self.stored().await?.data.unwrap_or_default())
+        Ok(stored(&self.0.objects().await?).await?.data.unwrap_or_default())
     }
 
     /// Adds to the list. Servers and nodes follow within moments.
     #[boxed]
     pub async fn revoke(&self, revoked: &Revoked) -> Result<(), Error> {
-        let mut attempts = 1;
+        let (client, mut attempts) = (self.0.objects().await?, 1);
         loop {
-            let stored = self.stored().await?;
-            let mut list = List::read(&stored.data.unwrap_or_default());
+            let mut object = stored(&client).await?;
+            let data = object.data.get_or_insert_default();
+            let mut list = List::read(data);
             add(&mut list, revoked)?;
-            let version = stored.metadata.resource_version;
-            let (method, path) = match version {
-                Some(_) => (Method::PATCH, format!("{}/{NAME}", config_maps())),
-                None => (Method::POST, config_maps()),
+            data.extend(list.data());
+            let written = match object.metadata.resource_version {
+                Some(_) => client.update(&object).await,
+                None => client.create(&object).await,
             };
-            let metadata = json!({"name": NAME, "resourceVersion": version});
-            let new =
-                json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": list.data()});
-            match self.0.ask::<Value>(method, &path, Some(&new)).await {
+            match written.map_err(crate::http::Error::from) {
                 Err(why) if why.is(409) && attempts < ATTEMPTS_MAX => attempts += 1,
                 written => return Ok(written.map(drop)?),
             }
         }
     }
-
-    async fn stored(&self) -> Result<ConfigMap, Error> {
-        match self.0.ask(Method::GET, &format!("{}/{NAME}", config_maps()), None).await {
-            Err(why) if why.is(404) => Ok(ConfigMap::default()),
-            stored => Ok(stored?),
-        }
-    }
 }
 
-fn config_maps() -> String {
-    format!("/api/v1/namespaces/{NAMESPACE}/configmaps")
+/// The ConfigMap with the list, or an empty one that is not stored yet.
+async fn stored(client: &client::Client) -> Result<ConfigMap, crate::http::Error> {
+    let mut object: ConfigMap = client.find(NAMESPACE, NAME).await?.unwrap_or_default();
+    (object.metadata.namespace, object.metadata.name) = (Some(NAMESPACE.to_owned()), Some(NAME.to_owned()));
+    Ok(object)
 }
 
 fn add(list: &mut List, revoked: &Revoked) -> Result<(), Error> {
     let serial = match revoked {
         Revoked::Certificate(pem) => {
-            Certificate::read_pem(pem).map_err(|why| Error::Invalid(why.to_string()))?.serial
+            Certificate::read_pem(pem).map_err(|why| Error::Certificate(why.into()))?.serial
         }
         Revoked::Serial(serial) => serial.clone(),
         Revoked::User(user) if user.is_empty() || user == USER || user.contains(char::is_control) => {
-            return Err(Error::Invalid(format!("the certificates of the user {user:?} cannot be revoked")));
+            return Err(Error::User(user.clone()));
         }
         Revoked::User(user) => {
             list.revoke_user(user, jiff::Timestamp::now());
             return Ok(());
         }
     };
-    if list.revoke_serial(&serial) {
-        Ok(())
-    } else {
-        Err(Error::Invalid(format!("{serial:?} is not a serial number in hexadecimal")))
-    }
+    if list.revoke_serial(&serial) { Ok(()) } else { Err(Error::Serial(serial)) }
 }

@@ -9,7 +9,6 @@ use apiserver::membership::{self, PATH};
 use async_recursion::async_recursion as boxed;
 use http::Method;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use tracing::info;
 
 use super::{
@@ -17,7 +16,6 @@ use super::{
     address::{Network, OwnAddress, is_local},
     cluster_info::Settings,
     membership::Admitted,
-    no_token,
     peer_url::socket_address,
     read, read_json, write_json,
 };
@@ -84,10 +82,16 @@ pub struct Listed {
     pub leads: bool,
 }
 
+/// The response to the removal of a server.
+#[derive(Deserialize)]
+struct Removed {
+    name: String,
+}
+
 /// Asks the server that runs from this directory which servers there are.
 #[boxed]
 pub async fn list(data_dir: &Path, port: Option<u16>) -> Result<Servers, Error> {
-    Ok(Admin::of(data_dir, port, "kontiki-status")?.ask(Method::GET, PATH, None).await?)
+    Ok(Admin::of(data_dir, port, "kontiki-status")?.ask(Method::GET, PATH).await?)
 }
 
 /// The options with which a server is to start: one that joins, one that has joined, or one that others may join.
@@ -103,13 +107,12 @@ pub async fn prepare(
         (Some(joined), _) => joined,
         (None, Some(invitation)) => join(options.clone(), &invitation).await?,
         (None, None) if options.join_address.is_some() && !options.data_dir.join("store").exists() => {
-            return Err(no_token());
+            return Err(Error::NoToken);
         }
         (None, None) => return prepare_founder(options),
     };
     if !options.name.is_empty() && options.name != joined.name {
-        let (dir, Joined { name, advertise, .. }) = (options.data_dir.display(), joined);
-        return Err(Error::Refused(format!("{dir} belongs to the server {name} at {advertise}")));
+        return Err(Error::OtherServer(options.data_dir, joined.name, joined.advertise));
     }
     joined.cluster.configure_server(&mut options);
     options.peers.clone_from(&joined.peers);
@@ -121,9 +124,7 @@ pub async fn prepare(
         // A mistyped address would otherwise stay after the setting is removed.
         let listener = joined.listen_peer.map(|listen| listen.ip());
         if let Some(ip) = listener.filter(|ip| !ip.is_unspecified() && !is_local(*ip)) {
-            return Err(Error::Refused(format!(
-                "this machine has no address {ip}: correct {FLAG} or --listen-peer"
-            )));
+            return Err(Error::NotLocal(ip));
         }
         write_json(&options.data_dir.join(JOINED), &joined)?;
     }
@@ -179,16 +180,12 @@ fn network(options: &ServerOptions) -> Network {
 /// The store would fail to listen, with an error that does not say what to do.
 fn check_peer_listener(own: &OwnAddress, listen_peer: Option<SocketAddr>) -> Result<(), Error> {
     let fault = own.fault().filter(|_| listen_peer.is_some_and(|listen| listen.ip() == own.get()));
-    fault.map_or(Ok(()), |fault| Err(Error::Refused(fault)))
+    fault.map_or(Ok(()), |fault| Err(Error::AddressLost(fault)))
 }
 
 async fn join(mut options: ServerOptions, invitation: &Invitation) -> Result<Joined, Error> {
-    let refuse = |why: String| Err(Error::Refused(why));
     if options.data_dir.join("store").exists() {
-        let dir = options.data_dir.display();
-        return refuse(format!(
-            "{dir} holds the data of a server that has not joined: leave out --join, or name another directory"
-        ));
+        return Err(Error::HasData(options.data_dir));
     }
     let (session, cluster) = invitation.accept().await?;
     if options.name.is_empty() {
@@ -200,30 +197,22 @@ async fn join(mut options: ServerOptions, invitation: &Invitation) -> Result<Joi
     options.listen_peer.get_or_insert(SocketAddr::new(options.advertise, PEER_PORT));
     // The service `kubernetes` has one port for all its addresses.
     if ![0, cluster.port].contains(&options.listen.port()) {
-        return refuse(format!(
-            "the servers of this cluster listen on port {}: say so with --listen",
-            cluster.port
-        ));
+        return Err(Error::Port(cluster.port));
     }
     let keys = options.pki_dir.clone();
     if read(&keys.join("ca.crt"))?.is_some_and(|ca| ca != cluster.ca) {
-        return refuse(format!("{} holds the keys of another cluster", keys.display()));
+        return Err(Error::ForeignKeys(keys));
     }
     let peer_url = options.peer_url().unwrap_or_default();
     let path = membership::path(&options.name, Some(&peer_url));
-    let admitted: Admitted = match session.ask(Method::POST, &path, None).await {
+    let admitted: Admitted = match session.ask(Method::POST, &path).await {
         Err(why) if why.is(403) => {
-            return refuse(
-                "this token is for nodes; `kontiki token create --server` makes one for servers".to_owned(),
-            );
+            return Err(Error::NodeToken);
         }
         answer => answer?,
     };
     if admitted.has_own_encryption && !options.has_own_encryption {
-        return refuse(
-            "the servers of this cluster have an --encryption-provider-config: this one needs it too"
-                .to_owned(),
-        );
+        return Err(Error::NoEncryptionConfig);
     }
     for (name, text) in Pki::FILES.iter().filter_map(|name| Some((name, admitted.keys.get(*name)?))) {
         write_private(&keys.join(name), text.as_bytes())?;
@@ -242,6 +231,5 @@ async fn join(mut options: ServerOptions, invitation: &Invitation) -> Result<Joi
 pub async fn leave(data_dir: &Path, port: Option<u16>, name: Option<String>) -> Result<String, Error> {
     let admin = Admin::of(data_dir, port, "kontiki-leave")?;
     let path = membership::path(name.as_deref().unwrap_or_default(), None);
-    let removed: Value = admin.ask(Method::DELETE, &path, None).await?;
-    Ok(removed["name"].as_str().unwrap_or_default().to_owned())
+    Ok(admin.ask::<Removed>(Method::DELETE, &path).await?.name)
 }

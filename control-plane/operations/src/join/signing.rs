@@ -5,16 +5,16 @@
 use std::{path::Path, time::Duration};
 
 use apiserver::pki;
-use base64::{Engine as _, engine::general_purpose::STANDARD};
-use http::Method;
 use jiff::Timestamp;
-use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
+use k8s_openapi::{
+    ByteString,
+    api::{certificates::v1::CertificateSigningRequest, core::v1::Node},
+};
 use rustls::{
     client::verify_server_name,
     pki_types::{CertificateDer, ServerName, pem::PemObject as _},
     server::ParsedCertificate,
 };
-use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::{
@@ -24,7 +24,6 @@ use super::{
 };
 use crate::{NodeOptions, files::write_private};
 
-const REQUESTS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
 /// Longest wait for a certificate. It takes milliseconds, or seconds while the controllers change their server.
 const PATIENCE: Duration = Duration::from_secs(60);
 /// How often the request is looked at meanwhile.
@@ -65,18 +64,17 @@ impl Usage {
                 key
             }
         };
-        let made: Value = session.ask(Method::POST, REQUESTS, Some(&self.request(options, &key)?)).await?;
-        let (name, deadline) = (api::meta::name(&made), Instant::now() + PATIENCE);
+        let request = &self.request(options, &key)?;
+        let made = session.call(|api| async move { api.create(request).await }).await?;
+        let (name, deadline) = (client::refs::name(&made), Instant::now() + PATIENCE);
         while Instant::now() < deadline {
-            let request = session.ask(Method::GET, &format!("{REQUESTS}/{name}"), None).await?;
+            let request = session.call(|api| async move { api.get("", name).await }).await?;
             if let Some(certificate) = answer(request)? {
                 return Ok(write_private(certificate_path, &certificate)?);
             }
             tokio::time::sleep(POLL).await;
         }
-        Err(Error::Refused(format!(
-            "the request for a certificate was not answered: see `kubectl describe csr {name}`"
-        )))
+        Err(Error::CertificatePending(name.to_owned()))
     }
 
     /// Replaces the certificate. A node that has moved and is denied its new address, as behind NAT, gets one for the old address
@@ -87,16 +85,16 @@ impl Usage {
         if obtained.is_ok() || self == Self::Client || certifies_address(options) {
             return obtained;
         }
-        let path = format!("/api/v1/nodes/{}", options.name);
-        let node: Value = session.ask(Method::GET, &path, None).await.unwrap_or_default();
-        let certified = node["metadata"]["annotations"][api::identity::CERTIFIED_ADDRESSES].as_str();
+        let node = session.call(|api| async move { api.get::<Node>("", &options.name).await }).await;
+        let mut annotations = node.unwrap_or_default().metadata.annotations.unwrap_or_default();
+        let certified = annotations.remove(api::identity::CERTIFIED_ADDRESSES);
         let old = certified.unwrap_or_default().split(',').find_map(|address| address.trim().parse().ok());
         let Some(address) = old else { return obtained };
         let before = NodeOptions { address, ..options.clone() };
         Box::pin(self.obtain(&before, &session)).await
     }
 
-    fn request(self, options: &NodeOptions, key: &str) -> Result<Value, Error> {
+    fn request(self, options: &NodeOptions, key: &str) -> Result<CertificateSigningRequest, Error> {
         let (signer, usage, addresses) = match self {
             Self::Client => ("kubernetes.io/kube-apiserver-client-kubelet", "client auth", Vec::new()),
             Self::Serving => ("kubernetes.io/kubelet-serving", "server auth", vec![options.address]),
@@ -107,11 +105,12 @@ impl Usage {
             api::identity::NODES,
             &addresses,
         )?;
-        Ok(json!({
-            "apiVersion": "certificates.k8s.io/v1", "kind": "CertificateSigningRequest",
-            "metadata": {"generateName": "csr-"},
-            "spec": {"request": STANDARD.encode(request), "signerName": signer, "usages": ["digital signature", usage]},
-        }))
+        let mut object = CertificateSigningRequest::default();
+        object.metadata.generate_name = Some("csr-".to_owned());
+        object.spec.request = ByteString(request.into());
+        object.spec.signer_name = signer.to_owned();
+        object.spec.usages = Some(vec!["digital signature".to_owned(), usage.to_owned()]);
+        Ok(object)
     }
 }
 
@@ -124,9 +123,8 @@ pub(super) fn certifies_address(options: &NodeOptions) -> bool {
 
 /// The way to the servers for a node that has its client certificate.
 pub(super) fn session(options: &NodeOptions) -> Result<Session, Error> {
-    let tls = options.tls().map_err(|why| Error::Refused(client::error::chain(&why)))?;
     let servers = options.servers.iter().chain(&options.join_address).map(|url| host_and_port(url)).collect();
-    Ok(Session { http: crate::http::Client::new(&tls)?, servers })
+    Ok(Session { http: crate::http::Client::new(&options.tls()?)?, servers })
 }
 
 /// The certificate, or `None` while nobody has decided.
@@ -136,7 +134,7 @@ fn answer(request: CertificateSigningRequest) -> Result<Option<Vec<u8>>, Error> 
     match conditions.find(|condition| matches!(condition.type_.as_str(), "Denied" | "Failed")) {
         Some(refusal) => {
             let why = refusal.message.unwrap_or(refusal.type_);
-            Err(Error::Refused(format!("the node gets no certificate: {why}")))
+            Err(Error::CertificateDenied(why))
         }
         None => Ok(status.certificate.map(|certificate| certificate.0).filter(|pem| !pem.is_empty())),
     }

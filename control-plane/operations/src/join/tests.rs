@@ -4,7 +4,10 @@ use std::sync::Arc;
 
 use client::{Client, grpc::Remote, typed::Deletion};
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::{
+    certificates::v1::CertificateSigningRequest,
+    core::v1::{Node, Secret},
+};
 use kontiki::{ControlPlane, Options};
 use tempfile::TempDir;
 
@@ -81,7 +84,7 @@ async fn a_token_lets_nodes_in_and_nothing_else() {
     };
     assert_says(server::prepare(as_server, cluster.invitation(&token)).await, "this token is for nodes");
     let (session, _) = cluster.invitation(&token).unwrap().accept().await.unwrap();
-    let secrets = session.ask::<serde_json::Value>(http::Method::GET, "/api/v1/secrets", None).await;
+    let secrets = session.call(|api| async move { api.list::<Secret>("", "").await }).await;
     assert!(secrets.unwrap_err().is(403));
     let as_api = NodeOptions { address: [10, 96, 0, 1].into(), ..first.clone() };
     assert_says(prepare(as_api, None).await, "10.96.0.1 is an address of a server");
@@ -141,6 +144,8 @@ async fn a_node_renews_its_certificates_and_does_not_come_back_once_it_has_left(
     }
     assert_says(upkeep.renew(after(250)).await, "has left the cluster");
     assert_eq!(certificates(), before);
+    // Leaving again succeeds, although the node may no longer read its Node.
+    node::delete_node(&options).await.unwrap();
     // The server has closed the node's connections.
     let client = Client::new(self::remote(&options));
     assert_says(client.create(&again).await, "has left the cluster");
@@ -220,13 +225,17 @@ async fn a_node_registers_once_with_its_taints_and_can_be_revoked() {
     assert!(super::signing::certifies_address(&options), "it is renewed for the old address");
     assert_says(prepare(moved, None).await, "not known as an address of node n1");
 
+    let requests = cluster.server.client().list::<CertificateSigningRequest>("", "").await.unwrap();
+    let mut sources =
+        requests.iter().filter_map(|one| one.spec.extra.as_ref()?.get(api::identity::SOURCE_ADDRESS));
+    assert_eq!(*sources.next().unwrap(), ["127.0.0.1"], "the approver sees where a node's request came from");
+
     let revocations =
         Revocations::of(&cluster.dir.path().join("server"), Some(cluster.server.address().port())).unwrap();
     revocations.revoke(&Revoked::User("ann".to_owned())).await.unwrap();
     let session = super::signing::session(&options).unwrap();
-    let ask = || {
-        session.http.ask::<serde_json::Value>(http::Method::GET, &session.servers[0], "/api/v1/nodes", None)
-    };
+    let ask =
+        || session.http.ask::<serde_json::Value>(http::Method::GET, &session.servers[0], "/api/v1/nodes");
     ask().await.unwrap();
     revocations
         .revoke(&Revoked::Certificate(std::fs::read(&options.client_certificate).unwrap()))

@@ -48,7 +48,7 @@ impl Token {
     }
 
     /// What is shown to the API.
-    pub(super) fn bearer(&self) -> String {
+    pub fn bearer(&self) -> String {
         format!("{}.{}", self.id, self.secret)
     }
 }
@@ -69,11 +69,7 @@ impl FromStr for Token {
             let (id, secret) = bootstrap_token::split(bearer)?;
             Some(Self { id: id.to_owned(), secret: secret.to_owned(), authority: hash.to_ascii_lowercase() })
         });
-        token.ok_or_else(|| {
-            Error::Refused(
-                "a token has the form ID.SECRET.HASH; `kontiki token create` prints one".to_owned(),
-            )
-        })
+        token.ok_or(Error::MalformedToken)
     }
 }
 

@@ -2,13 +2,15 @@
 
 use std::path::Path;
 
-use api::bootstrap_token::{NAMESPACE, SECRET_PREFIX, SECRET_TYPE, is_id};
+use api::{
+    bootstrap_token::{NAMESPACE, SECRET_PREFIX, SECRET_TYPE, is_id},
+    identity::{NODE_TOKENS, SERVER_TOKENS},
+    objects::ListOptions,
+};
 use async_recursion::async_recursion as boxed;
-use controllers::joining::{NODE_TOKENS, SERVER_TOKENS};
-use http::Method;
+use client::typed::Deletion;
 pub use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::{List, api::core::v1::Secret};
-use serde_json::{Value, json};
+use k8s_openapi::api::core::v1::Secret;
 
 use super::{Admin, Error, Token, cluster_info};
 
@@ -53,31 +55,27 @@ impl Tokens {
     ) -> Result<Token, Error> {
         let now = Timestamp::now();
         let expires = lifetime.map(|lifetime| now.checked_add(lifetime)).transpose();
-        let expires =
-            expires.map_err(|why| Error::Refused(format!("a token cannot live that long: {why}")))?;
+        let expires = expires.map_err(Error::Lifetime)?;
         for old in self.list().await?.iter().filter(|old| old.expires.is_some_and(|end| end < now)) {
             self.remove(&old.id).await?;
         }
         let token = Token::generate(&self.0.ca)?;
-        self.0
-            .ask::<Value>(Method::POST, &secrets(), Some(&secret(&token, role, expires, description)))
-            .await?;
+        self.0.objects().await?.create(&secret(&token, role, expires, description)).await?;
         Ok(token)
     }
 
     /// The address that other machines join with.
     #[boxed]
     pub async fn address(&self) -> Result<String, Error> {
-        let settings = cluster_info::Settings::of(&self.0.ask(Method::GET, cluster_info::PATH, None).await?)?;
-        Ok(settings.urls().into_iter().next().unwrap_or_default())
+        cluster_info::Settings::join_address(&self.0.objects().await?).await
     }
 
     /// All bootstrap tokens.
     #[boxed]
     pub async fn list(&self) -> Result<Vec<Listed>, Error> {
-        let path = format!("{}?fieldSelector=type%3D{SECRET_TYPE}", secrets());
-        let all: List<Secret> = self.0.ask(Method::GET, &path, None).await?;
-        Ok(all.items.iter().filter_map(listed).collect())
+        let options = ListOptions { field_selector: format!("type={SECRET_TYPE}"), ..ListOptions::default() };
+        let all: Vec<Secret> = self.0.objects().await?.list_with(NAMESPACE, &options).await?;
+        Ok(all.iter().filter_map(listed).collect())
     }
 
     /// Revokes a token, which is given whole or by its id. Machines that have joined with it stay.
@@ -87,40 +85,38 @@ impl Tokens {
         if is_id(id) && self.remove(id).await? {
             return Ok(());
         }
-        Err(Error::Refused(format!("there is no token {id}; `kontiki token list` shows those there are")))
+        Err(Error::UnknownToken(id.to_owned()))
     }
 
     /// Says whether it was there.
     async fn remove(&self, id: &str) -> Result<bool, Error> {
-        match self.0.ask::<Value>(Method::DELETE, &format!("{}/{SECRET_PREFIX}{id}", secrets()), None).await {
-            Ok(_) => Ok(true),
-            Err(why) if why.is(404) => Ok(false),
+        let name = format!("{SECRET_PREFIX}{id}");
+        match self.0.objects().await?.delete::<Secret>(NAMESPACE, &name, &Deletion::default()).await {
+            Ok(()) => Ok(true),
+            Err(why) if why.is_not_found() => Ok(false),
             Err(why) => Err(why.into()),
         }
     }
 }
 
-fn secrets() -> String {
-    format!("/api/v1/namespaces/{NAMESPACE}/secrets")
-}
-
-fn secret(token: &Token, role: Role, expires: Option<Timestamp>, description: &str) -> Value {
+fn secret(token: &Token, role: Role, expires: Option<Timestamp>, description: &str) -> Secret {
     let groups = match role {
         Role::Node => NODE_TOKENS.to_owned(),
         Role::Server => format!("{NODE_TOKENS},{SERVER_TOKENS}"),
     };
-    let mut data = json!({
-        "token-id": token.id,
-        "token-secret": token.secret,
-        "usage-bootstrap-authentication": "true",
-        "auth-extra-groups": groups,
-        "description": description,
-    });
-    if let Some(expires) = expires {
-        data["expiration"] = format!("{expires:.0}").into();
-    }
-    let metadata = json!({"name": format!("{SECRET_PREFIX}{}", token.id)});
-    json!({"apiVersion": "v1", "kind": "Secret", "type": SECRET_TYPE, "metadata": metadata, "stringData": data})
+    let data = [
+        ("token-id", token.id.clone()),
+        ("token-secret", token.secret.clone()),
+        ("usage-bootstrap-authentication", "true".to_owned()),
+        ("auth-extra-groups", groups),
+        ("description", description.to_owned()),
+    ];
+    let data = data.into_iter().chain(expires.map(|expires| ("expiration", format!("{expires:.0}"))));
+    let string_data = Some(data.map(|(key, value)| (key.to_owned(), value)).collect());
+    let mut secret = Secret { type_: Some(SECRET_TYPE.to_owned()), string_data, ..Secret::default() };
+    secret.metadata.namespace = Some(NAMESPACE.to_owned());
+    secret.metadata.name = Some(format!("{SECRET_PREFIX}{}", token.id));
+    secret
 }
 
 fn listed(secret: &Secret) -> Option<Listed> {

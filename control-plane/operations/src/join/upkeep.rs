@@ -11,7 +11,6 @@ use std::{
 };
 
 use client::{Informers, error::chain, grpc::Remote, informer::Selection};
-use http::Method;
 use jiff::Timestamp;
 use k8s_openapi::api::{core::v1::ConfigMap, discovery::v1::EndpointSlice};
 use parking_lot::Mutex;
@@ -42,8 +41,6 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
 /// Longest time between two requests for a certificate that is denied. Each leaves an object for an hour.
 const CERTIFY_RETRY_MAX: Duration = Duration::from_secs(120);
-/// The EndpointSlice of the servers.
-const API_SLICE: &str = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/kubernetes";
 
 /// The upkeep of one node.
 pub struct Upkeep {
@@ -61,7 +58,7 @@ pub fn lock(options: &NodeOptions) -> Result<Option<File>, Error> {
     if Joined::read(&options.data_dir)?.is_none() {
         return Ok(None);
     }
-    let in_use = || Error::Refused(format!("another process uses {}", options.data_dir.display()));
+    let in_use = || Error::InUse(options.data_dir.clone());
     node::lock(&options.data_dir)?.ok_or_else(in_use).map(Some)
 }
 
@@ -180,7 +177,7 @@ impl Upkeep {
     pub(super) async fn ask_for_servers(&self, address: &str) -> Result<(), Error> {
         let options = self.options.lock().clone();
         let (session, address) = (signing::session(&options)?, host_and_port(address));
-        let slice: EndpointSlice = session.http.ask(Method::GET, &address, API_SLICE, None).await?;
+        let slice: EndpointSlice = session.http.objects(&address).await?.get("default", "kubernetes").await?;
         self.set_servers(&servers(&slice));
         Ok(())
     }
@@ -242,8 +239,7 @@ impl Upkeep {
 
     fn reconnect(&self) -> Result<(), Error> {
         let options = self.options.lock();
-        let tls = options.tls().map_err(|why| Error::Refused(chain(&why)))?;
-        self.remote.replace(&options.servers, &tls).map_err(|why| Error::Refused(chain(&why)))
+        Ok(self.remote.replace(&options.servers, &options.tls()?)?)
     }
 }
 

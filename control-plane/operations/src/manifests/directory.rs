@@ -36,26 +36,43 @@ pub(super) struct Content {
     pub(super) problems: Vec<String>,
 }
 
+/// Why a directory or a file gives no objects.
+#[derive(Debug, thiserror::Error)]
+enum Error {
+    #[error(transparent)]
+    Io(io::Error),
+    #[error("more than {} files", limits::ENTRIES_MAX)]
+    TooManyFiles,
+    #[error("more than {} bytes", limits::BYTES_MAX)]
+    TooLarge,
+    #[error("the file is empty; remove it, or write a comment into it, to delete its objects")]
+    Empty,
+    #[error(transparent)]
+    Unreadable(Box<dyn std::error::Error + Send + Sync>),
+    #[error("object {0} lacks apiVersion, kind or metadata.name")]
+    Incomplete(usize),
+}
+
 impl Listing {
     /// The files that end in `.yaml`, `.yml` or `.json`, also in subdirectories. Names that begin with a dot are skipped.
     pub(super) fn of(directory: &Path) -> Self {
         let mut listing = Self::default();
         let listed = match fs::metadata(directory) {
             Err(why) if why.kind() == io::ErrorKind::NotFound => return listing,
-            Err(why) => Err(problem(directory, why)),
+            Err(why) => Err(Error::Io(why)),
             Ok(found) => {
                 listing.identity = Some((found.dev(), found.ino()));
                 listing.walk(directory)
             }
         };
-        listing.problems.extend(listed.err());
+        listing.problems.extend(listed.err().map(|why| problem(directory, why)));
         listing.files.sort();
         listing.problems.sort();
         listing
     }
 
     /// Fails only at a limit. What cannot be looked at is a problem, and the rest is still listed.
-    fn walk(&mut self, root: &Path) -> Result<(), String> {
+    fn walk(&mut self, root: &Path) -> Result<(), Error> {
         let (mut directories, mut entries, mut bytes) = (vec![root.to_owned()], 0, 0u64);
         while let Some(directory) = directories.pop() {
             let Some(listed) = self.note(&directory, fs::read_dir(&directory)) else { continue };
@@ -64,7 +81,7 @@ impl Listing {
                 let Some(entry) = self.note(&directory, entry) else { break };
                 entries += 1;
                 if entries > limits::ENTRIES_MAX {
-                    return Err(problem(root, format!("more than {} files", limits::ENTRIES_MAX)));
+                    return Err(Error::TooManyFiles);
                 }
                 if entry.file_name().as_encoded_bytes().starts_with(b".") || entry.file_name() == "lost+found"
                 {
@@ -78,7 +95,7 @@ impl Listing {
                 } else if found.is_file() && matches!(extension, Some("yaml" | "yml" | "json")) {
                     bytes = bytes.saturating_add(found.len());
                     if bytes > limits::BYTES_MAX {
-                        return Err(problem(root, format!("more than {} bytes", limits::BYTES_MAX)));
+                        return Err(Error::TooLarge);
                     }
                     let stamp = [
                         found.ino().into(),
@@ -137,15 +154,13 @@ pub fn documents(file: &Path) -> Result<Vec<Value>, Box<dyn std::error::Error + 
     serde_saphyr::from_multiple_with_options(&text, options).map_err(|why| why.to_string().into())
 }
 
-fn objects(file: &Path) -> Result<Vec<Value>, String> {
+fn objects(file: &Path) -> Result<Vec<Value>, Error> {
     // A power cut or a full disk leaves such a file, and so does a command that fails with its output redirected.
     if fs::metadata(file).is_ok_and(|found| found.len() == 0) {
-        return Err(
-            "the file is empty; remove it, or write a comment into it, to delete its objects".to_owned()
-        );
+        return Err(Error::Empty);
     }
     let mut objects = Vec::new();
-    for mut document in documents(file).map_err(|why| why.to_string())? {
+    for mut document in documents(file).map_err(Error::Unreadable)? {
         let is_list = document["kind"].as_str().is_some_and(|kind| kind.ends_with("List"));
         match document.get_mut("items") {
             Some(Value::Array(items)) if is_list => objects.append(items),
@@ -157,7 +172,7 @@ fn objects(file: &Path) -> Result<Vec<Value>, String> {
         object["apiVersion"].is_string() && object["kind"].is_string() && !api::meta::name(object).is_empty()
     };
     match objects.iter().position(|object| !is_complete(object)) {
-        Some(index) => Err(format!("object {} lacks apiVersion, kind or metadata.name", index + 1)),
+        Some(index) => Err(Error::Incomplete(index + 1)),
         None => Ok(objects),
     }
 }

@@ -175,14 +175,18 @@ impl Applier {
     }
 }
 
-fn resolve<'a>(manifest: &'a Manifest, discovery: &Discovery) -> Result<Resolved<'a>, String> {
+#[derive(Debug, thiserror::Error)]
+#[error("the cluster does not serve {0}")]
+struct NotServed(GroupVersionKind);
+
+fn resolve<'a>(manifest: &'a Manifest, discovery: &Discovery) -> Result<Resolved<'a>, NotServed> {
     let object = &manifest.object;
     let (api_version, kind) = (object["apiVersion"].as_str(), object["kind"].as_str());
     let kind = GroupVersionKind::from_api_version(api_version.unwrap_or_default(), kind.unwrap_or_default());
     let mut served =
         discovery.resources.iter().filter(|one| one.kind == kind.kind && one.resource.group == kind.group);
     let served = served.find(|one| one.resource.version == kind.version);
-    let served = served.ok_or_else(|| format!("the cluster does not serve {kind}"))?;
+    let served = served.ok_or_else(|| NotServed(kind.clone()))?;
     let namespace = match meta::namespace(object) {
         _ if !served.namespaced => "",
         "" => "default",

@@ -25,6 +25,7 @@ use super::{
 use crate::{
     join::cluster_ca::{Announcement, CONFIRMED, NAMESPACE},
     pki::Pki,
+    upgrade::cluster::is_ready,
 };
 
 /// How long a server has to take a connection before it is reported as away.
@@ -236,9 +237,4 @@ fn name(member: &Member) -> String {
 async fn takes_connections(member: &Member) -> bool {
     let url = member.peer_ur_ls.concat();
     matches!(timeout(PROBE_TIMEOUT, TcpStream::connect(url.trim_start_matches("https://"))).await, Ok(Ok(_)))
-}
-
-fn is_ready(node: &Node) -> bool {
-    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
 }

@@ -94,7 +94,8 @@ impl Rotator {
             }
             Ok(pki)
         });
-        self.ca.send_replace(taken.await.map_err(internal)??.cluster_ca());
+        let pki = taken.await.map_err(internal)??;
+        (self.on_change)(&pki);
         Ok(())
     }
 }

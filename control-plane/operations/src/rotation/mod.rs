@@ -26,10 +26,8 @@ mod tokens;
 use std::{fmt, sync::Arc};
 
 use api::Status;
-use controllers::ClusterCa;
 use proto::etcd::etcdserverpb::{self as pb, cluster_client::ClusterClient};
 use serde::{Deserialize, Serialize};
-use tokio::sync::watch;
 use tonic::service::Routes;
 
 use crate::ServerOptions;
@@ -171,8 +169,8 @@ pub struct Rotator {
     pub member: store::Handle,
     /// Its etcd API, in memory.
     pub etcd: Routes,
-    /// Tells the controllers and `cluster-info` of a new CA.
-    pub ca: watch::Sender<ClusterCa>,
+    /// Called with the keys of each phase, to tell the controllers and `cluster-info` of a new CA.
+    pub on_change: Box<dyn Fn(&crate::pki::Pki) + Send + Sync>,
 }
 
 impl Rotator {

@@ -29,7 +29,7 @@ async fn rotate(data: &std::path::Path, server: &ControlPlane, key: Key, is_enou
     let mut request = Request { key, may_begin: true, skipped_nodes: Vec::new(), is_urgent: false };
     loop {
         let admin = Admin::of(data, Some(server.address().port()), "test").unwrap();
-        let progress: Progress = admin.ask(Method::POST, &request.path(), None).await.unwrap();
+        let progress: Progress = admin.ask(Method::POST, &request.path()).await.unwrap();
         if is_enough(&progress) {
             return;
         }
@@ -40,7 +40,7 @@ async fn rotate(data: &std::path::Path, server: &ControlPlane, key: Key, is_enou
 }
 
 async fn is_let_in(client: &crate::http::Client, server: &ControlPlane) -> bool {
-    client.ask::<Value>(Method::GET, &server.address().to_string(), "/api", None).await.is_ok()
+    client.ask::<Value>(Method::GET, &server.address().to_string(), "/api").await.is_ok()
 }
 
 async fn token_in_secret(admin: &Client) -> String {
@@ -95,10 +95,12 @@ async fn scenario() {
     let secret = json!({"metadata": metadata, "type": "kubernetes.io/service-account-token"});
     admin.create::<Secret>(&serde_json::from_value(secret).unwrap()).await.unwrap();
     assert!(is_let_in(&pod(token_in_secret(&admin).await), &server).await);
-    let path = "/api/v1/namespaces/default/serviceaccounts/default/token";
+    let accounts = api::GroupVersionResource::new("", "v1", "serviceaccounts");
+    let target = api::objects::Target::new(accounts, "default", "default").subresource("token");
     let asking = Admin::of(&data, Some(server.address().port()), "test").unwrap();
     let body = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}});
-    let answer: Value = asking.ask(Method::POST, path, Some(&body)).await.unwrap();
+    let answer = admin.objects().create(&target, body.to_string().into(), admin.write_options()).await;
+    let answer: Value = serde_json::from_slice(&answer.unwrap()).unwrap();
     let bound = pod(answer["status"]["token"].as_str().unwrap().to_owned());
     rotate(&data, &server, Key::ServiceAccountKey, |now| now.waiting == Some(Waiting::Objects)).await;
     assert!(is_let_in(&bound, &server).await);
@@ -110,7 +112,7 @@ async fn scenario() {
     // `--now` retires the key first, and the Secret gets its token afterwards.
     let key = Key::ServiceAccountKey;
     let mut urgent = Request { key, may_begin: true, skipped_nodes: Vec::new(), is_urgent: true };
-    while asking.ask::<Progress>(Method::POST, &urgent.path(), None).await.unwrap().phase.is_some() {
+    while asking.ask::<Progress>(Method::POST, &urgent.path()).await.unwrap().phase.is_some() {
         urgent.may_begin = false;
         tokio::time::sleep(PAUSE).await;
     }

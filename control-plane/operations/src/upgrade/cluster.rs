@@ -2,10 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::Value;
+use client::{Client, refs};
+use k8s_openapi::api::{
+    coordination::v1::Lease,
+    core::v1::{self, ConfigMap},
+};
 
 use super::Machine;
-use crate::join::server::Servers;
+use crate::join::{cluster_info, server::Servers};
 
 /// The servers and nodes, at one moment.
 #[derive(Clone, Debug, Default)]
@@ -37,27 +41,28 @@ pub struct Node {
 }
 
 impl Cluster {
-    /// From the members of the store, the Leases of `kube-system`, the ConfigMap `cluster-info` and the Nodes.
-    pub fn new(members: &Servers, leases: &[Value], cluster_info: &Value, nodes: &[Value]) -> Self {
-        let published = live_addresses(cluster_info);
+    /// Adds to the members of the store what their Leases, the ConfigMap `cluster-info` and the Nodes say.
+    pub async fn observe(client: &Client, members: &Servers) -> Result<Self, client::Error> {
+        let selector = format!("{}=true", api::identity::SERVER_LEASE);
+        let leases: Vec<Lease> = client.list("kube-system", &selector).await?;
+        let nodes: Vec<v1::Node> = client.list("", "").await?;
+        let published = live_addresses(&client.get(cluster_info::NAMESPACE, cluster_info::NAME).await?);
         let is_live = |name: &str| {
-            let lease = leases.iter().find(|lease| api::meta::name(lease) == format!("kontiki-{name}"));
-            let address = lease.and_then(|lease| api::meta::annotation(lease, "kontiki.io/address"));
-            address.is_some_and(|address| published.iter().any(|live| live == address))
+            let lease = leases.iter().find(|lease| refs::name(*lease) == format!("kontiki-{name}"));
+            let address =
+                lease.and_then(|lease| lease.metadata.annotations.as_ref()?.get("kontiki.io/address"));
+            address.is_some_and(|address| published.contains(address))
         };
         let servers = members.servers.iter().filter(|member| !member.name.is_empty()).map(|member| {
             let server = Server { votes: member.votes, leads: member.leads, is_live: is_live(&member.name) };
             (Machine::server(&member.name), server)
         });
         let nodes = nodes.iter().map(|node| {
-            let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();
-            let is_ready =
-                conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "True");
-            let architecture =
-                node["status"]["nodeInfo"]["architecture"].as_str().unwrap_or_default().to_owned();
-            (Machine::node(api::meta::name(node)), Node { is_ready, architecture })
+            let system = node.status.as_ref().and_then(|status| status.node_info.as_ref());
+            let architecture = system.map(|system| system.architecture.clone()).unwrap_or_default();
+            (Machine::node(refs::name(node)), Node { is_ready: is_ready(node), architecture })
         });
-        Self { servers: servers.collect(), nodes: nodes.collect() }
+        Ok(Self { servers: servers.collect(), nodes: nodes.collect() })
     }
 
     /// Whether the machine is still in the cluster.
@@ -87,17 +92,18 @@ impl Cluster {
 }
 
 /// The addresses of the live servers in the ConfigMap `cluster-info`.
-pub(super) fn live_addresses(cluster_info: &Value) -> Vec<String> {
-    let settings = cluster_info["data"]["settings"].as_str().unwrap_or_default();
-    let mut settings: BTreeMap<String, Value> = serde_json::from_str(settings).unwrap_or_default();
-    settings.remove("servers").and_then(|servers| serde_json::from_value(servers).ok()).unwrap_or_default()
+pub(super) fn live_addresses(cluster_info: &ConfigMap) -> Vec<String> {
+    // Only this field is decoded: a newer server may publish settings that this version rejects.
+    #[derive(serde::Deserialize)]
+    struct Published {
+        servers: Vec<String>,
+    }
+    let settings = cluster_info.data.as_ref().and_then(|data| data.get("settings"));
+    let published = settings.and_then(|text| serde_json::from_str::<Published>(text).ok());
+    published.map(|published| published.servers).unwrap_or_default()
 }
 
-/// Where that ConfigMap is.
-pub(super) fn cluster_info() -> api::objects::Target {
-    api::objects::Target::new(
-        api::GroupVersionResource::new("", "v1", "configmaps"),
-        "kube-public",
-        "cluster-info",
-    )
+pub(crate) fn is_ready(node: &v1::Node) -> bool {
+    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
 }

@@ -35,8 +35,8 @@ impl Connection {
     /// For the node of this machine.
     pub fn of_node(data_dir: &Path) -> Result<Self, Error> {
         let options = node::Joined::read(data_dir)?.map(|joined| joined.options(data_dir));
-        let options = options.ok_or_else(|| Error::Refused("the node has not joined".to_owned()))?;
-        let tls = options.tls().map_err(|why| Error::Refused(client::error::chain(&why)))?;
+        let options = options.ok_or(Error::NotJoined)?;
+        let tls = options.tls()?;
         let addresses = options.servers.iter().map(|url| url.trim_start_matches("https://").to_owned());
         Ok(Self { http: crate::http::Client::new(&tls)?, addresses: addresses.collect(), server: None })
     }
@@ -55,8 +55,7 @@ impl Connection {
     #[boxed]
     pub async fn instruction(&mut self) -> Result<Option<Instruction>, Error> {
         let answer = self.ask(Method::GET, Query::default(), ANSWER_TIMEOUT).await?;
-        serde_json::from_slice(&answer)
-            .map_err(|why| Error::Refused(format!("cannot understand the instruction: {why}")))
+        Ok(serde_json::from_slice(&answer).map_err(crate::http::Error::Decode)?)
     }
 
     /// Reports on the upgrade with this id.
@@ -82,17 +81,16 @@ impl Connection {
             query.push("server", server.as_str());
         }
         let path = format!("{PATH}?{}", query.encode());
-        let mut last = Error::Refused("no server answers".to_owned());
+        let mut last = crate::http::Error::NoServer;
         for _ in 0..self.addresses.len() {
-            let answer =
-                timeout(limit, self.http.ask_bytes(method.clone(), &self.addresses[0], &path, None)).await;
+            let answer = timeout(limit, self.http.ask_bytes(method.clone(), &self.addresses[0], &path)).await;
             match answer {
                 Ok(Ok(answer)) => return Ok(answer),
-                Ok(Err(why)) => last = why.into(),
+                Ok(Err(why)) => last = why,
                 Err(_elapsed) => {}
             }
             self.addresses.rotate_left(1);
         }
-        Err(last)
+        Err(last.into())
     }
 }

@@ -2,20 +2,15 @@
 
 use std::time::Duration;
 
-use api::{
-    GroupVersionResource, Reason,
-    objects::{ListOptions, Objects, PatchType, Scope},
-};
 use apiserver::membership::Membership;
 use async_trait::async_trait;
 use client::{Context, Plugin, PluginError, Rights};
-use controllers::joining::SERVER_LEASE;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 use tracing::{debug, info};
 
 use super::{
-    Cluster, Progress, Upgrade, cluster,
+    Cluster, Progress, Upgrade,
     object::{GROUP, NAME, RESOURCE},
     plan,
 };
@@ -48,7 +43,7 @@ impl Plugin for Controller {
         let mut turn = None;
         while let Some(stepped) = context.shutdown.run_until_cancelled(self.step(&context, &mut turn)).await {
             if let Err(why) = stepped {
-                debug!(%why, "the upgrade's next step is tried again");
+                debug!(error = client::error::chain(&*why), "the upgrade's next step is tried again");
             }
             context.shutdown.run_until_cancelled(sleep(POLL)).await;
         }
@@ -62,57 +57,23 @@ type Turn = Option<(Value, Instant)>;
 
 impl Controller {
     async fn step(&self, context: &Context, turn: &mut Turn) -> Result<(), PluginError> {
-        let objects = &**context.client.objects();
-        let upgrade: Upgrade = match objects.get(&Upgrade::location()).await {
-            Err(status) if status.is(Reason::NotFound) => return Ok(()),
-            read => serde_json::from_slice(&read?)?,
-        };
+        let client = &context.client;
+        let Some(upgrade) = Upgrade::find(client).await? else { return Ok(()) };
         if plan::is_at_rest(&upgrade) {
             return Ok(());
         }
         let seen = json!([upgrade.spec.id, upgrade.status.phase, upgrade.status.switched]);
         turn.take_if(|(before, _)| *before != seen);
         let waited = turn.get_or_insert_with(|| (seen, Instant::now())).1.elapsed();
-        let status = plan::next(&upgrade, &self.observe(objects).await?, waited);
+        let members = serde_json::from_value(self.members.list().await?)?;
+        let status = plan::next(&upgrade, &Cluster::observe(client, &members).await?, waited);
         if status == upgrade.status {
             return Ok(());
         }
         let Progress { phase, message, reason, switched, .. } = status;
         let fields = json!({"phase": phase, "message": message, "reason": reason, "switched": switched});
-        let patch = upgrade.patch("status", &fields).to_string();
-        objects
-            .patch(&Upgrade::location(), PatchType::Merge, patch.into(), context.client.write_options())
-            .await?;
+        client.merge_seen(&upgrade, json!({"status": fields})).await?;
         info!(?phase, step = message, reason, "upgrade");
         Ok(())
-    }
-
-    async fn observe(&self, objects: &dyn Objects) -> Result<Cluster, PluginError> {
-        let members = serde_json::from_value(self.members.list().await?)?;
-        let leases = GroupVersionResource::new("coordination.k8s.io", "v1", "leases");
-        let leases = list(objects, leases, "kube-system", format!("{SERVER_LEASE}=true")).await?;
-        let nodes = list(objects, GroupVersionResource::new("", "v1", "nodes"), "", String::new()).await?;
-        let cluster_info = serde_json::from_slice(&objects.get(&cluster::cluster_info()).await?)?;
-        Ok(Cluster::new(&members, &leases, &cluster_info, &nodes))
-    }
-}
-
-async fn list(
-    objects: &dyn Objects,
-    resource: GroupVersionResource,
-    namespace: &str,
-    label_selector: String,
-) -> Result<Vec<Value>, PluginError> {
-    let scope = Scope { resource, namespace: namespace.to_owned() };
-    let (mut options, mut all) = (ListOptions { label_selector, ..ListOptions::default() }, Vec::new());
-    loop {
-        let page = objects.list(&scope, &options).await?;
-        for item in &page.items {
-            all.push(serde_json::from_slice(item)?);
-        }
-        if page.continue_token.is_empty() {
-            return Ok(all);
-        }
-        options.continue_token = page.continue_token;
     }
 }

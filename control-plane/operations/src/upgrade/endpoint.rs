@@ -17,16 +17,16 @@ use std::{
     time::Duration,
 };
 
-use api::{Reason, Status};
+use api::{GroupVersionResource, Reason, Status, objects::Target};
 use apiserver::endpoint::{self, Query, Request};
 use async_trait::async_trait;
 use bytes::Bytes;
 use registry::{Caller, PatchBody, Registry};
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::time::Instant;
 
 use super::{Instruction, Machine, Report, Spec, Upgrade, binary_file, cluster};
-use crate::presence;
+use crate::{join::cluster_info, presence};
 
 /// The path.
 pub const PATH: &str = "/kontiki/upgrade";
@@ -84,8 +84,10 @@ impl Endpoint {
     }
 
     async fn instruct(&self, upgrade: &Upgrade, machine: Machine) -> Result<Bytes, Status> {
-        let cluster_info = self.registry.get(&cluster::cluster_info(), "").await?;
-        let cluster_info: Value = serde_json::from_slice(&cluster_info).map_err(Status::internal)?;
+        let config_maps = GroupVersionResource::new("", "v1", "configmaps");
+        let target = Target::new(config_maps, cluster_info::NAMESPACE, cluster_info::NAME);
+        let cluster_info = self.registry.get(&target, "").await?;
+        let cluster_info = serde_json::from_slice(&cluster_info).map_err(Status::internal)?;
         let instruction = Instruction {
             target: upgrade.target_of(&machine),
             spec: Spec { machines: Default::default(), backup: String::new(), ..upgrade.spec.clone() },

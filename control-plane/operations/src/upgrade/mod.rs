@@ -13,7 +13,7 @@
 //! Until an upgrade is finalized the supervisors are of the old version and the servers of the new one, or of both. So the object
 //! and the endpoint may gain optional fields, and nothing else about them may change.
 
-mod cluster;
+pub(crate) mod cluster;
 mod connection;
 mod controller;
 pub mod emulation;

@@ -6,7 +6,12 @@ use std::{
 };
 
 use api::{GroupVersionResource, objects};
-use serde::{Deserialize, Serialize};
+use k8s_openapi::{
+    ClusterResourceScope, Metadata, Resource,
+    apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition,
+    apimachinery::pkg::apis::meta::v1::ObjectMeta,
+};
+use serde::{Deserialize, Serialize, Serializer};
 use serde_json::{Value, json};
 
 pub(super) const GROUP: &str = "kontiki.io";
@@ -18,7 +23,7 @@ pub(super) const NAME: &str = "cluster";
 #[serde(default)]
 pub struct Upgrade {
     /// Kept for its resource version.
-    pub metadata: Value,
+    pub metadata: ObjectMeta,
     /// What the administrator asks for.
     pub spec: Spec,
     /// How far it is.
@@ -195,17 +200,45 @@ pub enum Target {
     RolledBack,
 }
 
+impl Resource for Upgrade {
+    const API_VERSION: &'static str = "kontiki.io/v1";
+    const GROUP: &'static str = GROUP;
+    const KIND: &'static str = "Upgrade";
+    const VERSION: &'static str = "v1";
+    const URL_PATH_SEGMENT: &'static str = RESOURCE;
+    type Scope = ClusterResourceScope;
+}
+
+impl Metadata for Upgrade {
+    type Ty = ObjectMeta;
+
+    fn metadata(&self) -> &ObjectMeta {
+        &self.metadata
+    }
+
+    fn metadata_mut(&mut self) -> &mut ObjectMeta {
+        &mut self.metadata
+    }
+}
+
+impl Serialize for Upgrade {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Self { metadata, spec, status } = self;
+        json!({"apiVersion": Self::API_VERSION, "kind": Self::KIND, "metadata": metadata, "spec": spec, "status": status}).serialize(serializer)
+    }
+}
+
 impl Upgrade {
-    /// The path of its collection in the REST API.
-    pub const COLLECTION: &str = "/apis/kontiki.io/v1/upgrades";
-    /// Its own path.
-    pub const PATH: &str = "/apis/kontiki.io/v1/upgrades/cluster";
+    /// Reads the current or last upgrade.
+    pub async fn find(client: &client::Client) -> Result<Option<Self>, client::Error> {
+        client.find("", NAME).await
+    }
 
     /// The CustomResourceDefinition. It keeps unknown fields, which a later version may write.
-    pub fn definition() -> Value {
+    pub fn definition() -> CustomResourceDefinition {
         let open = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
         let column = |name: &str, path: &str| json!({"name": name, "type": "string", "jsonPath": path});
-        json!({
+        let definition = json!({
             "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
             "metadata": {"name": format!("{RESOURCE}.{GROUP}")},
             "spec": {
@@ -218,22 +251,20 @@ impl Upgrade {
                     ],
                 }],
             },
-        })
+        });
+        serde_json::from_value(definition).expect("a constant that is valid")
     }
 
     /// The object that begins an upgrade. With the last one, it is a replacement that fails if that has changed since.
-    pub fn manifest(spec: &Spec, last: Option<&Self>) -> Value {
-        let version = last.map(|last| &last.metadata["resourceVersion"]);
-        json!({
-            "apiVersion": format!("{GROUP}/v1"), "kind": "Upgrade",
-            "metadata": {"name": NAME, "resourceVersion": version.cloned().unwrap_or_else(|| "".into())},
-            "spec": spec, "status": Progress::default(),
-        })
+    pub fn manifest(spec: &Spec, last: Option<&Self>) -> Self {
+        let resource_version = last.and_then(|last| last.metadata.resource_version.clone());
+        let metadata = ObjectMeta { name: Some(NAME.to_owned()), resource_version, ..ObjectMeta::default() };
+        Self { metadata, spec: spec.clone(), status: Progress::default() }
     }
 
     /// A merge patch of `spec` or `status` that fails if the object has changed since it was read.
-    pub fn patch(&self, part: &str, fields: &Value) -> Value {
-        json!({"metadata": {"resourceVersion": self.metadata["resourceVersion"]}, part: fields})
+    pub(super) fn patch(&self, part: &str, fields: &Value) -> Value {
+        json!({"metadata": {"resourceVersion": self.metadata.resource_version}, part: fields})
     }
 
     /// What the machine last reported.

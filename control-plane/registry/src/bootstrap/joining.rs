@@ -6,9 +6,9 @@ use super::roles::{binding, metadata, role};
 use crate::Apis;
 
 /// Group of the bootstrap tokens that nodes join with.
-const NODE_TOKENS: (&str, &str) = ("Group", "system:bootstrappers:kontiki:nodes");
+const NODE_TOKENS: (&str, &str) = ("Group", api::identity::NODE_TOKENS);
 /// Group of those that servers join with.
-const SERVER_TOKENS: (&str, &str) = ("Group", "system:bootstrappers:kontiki:servers");
+const SERVER_TOKENS: (&str, &str) = ("Group", api::identity::SERVER_TOKENS);
 const RBAC: &str = "rbac.authorization.k8s.io";
 /// Upstream's roles for what is approved without asking people begin with this.
 const APPROVED: &str = "system:certificates.k8s.io:certificatesigningrequests";

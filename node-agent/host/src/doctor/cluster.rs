@@ -2,7 +2,7 @@
 
 use operations::{
     http::Error::Refused,
-    rotation::{Key, Request},
+    rotation::{Key, Overview, Request},
     upgrade::Phase,
 };
 
@@ -129,8 +129,8 @@ pub(super) fn rotation(subject: &Subject) -> Result<Verdict, String> {
     let (api, access) = (subject.api()?, Access::of(&subject.config)?);
     for key in [Key::Ca, Key::ServiceAccountKey, Key::EncryptionKey] {
         let path = Request { key, may_begin: false, skipped_nodes: Vec::new(), is_urgent: false }.path();
-        match probe::wait(access.get(api, &path))? {
-            Ok(overview) if overview["phase"].is_null() => break,
+        match probe::wait(access.get::<Overview>(api, &path))? {
+            Ok(overview) if overview.phase.is_none() => break,
             Ok(_) => {
                 let problem = format!("The rotation of the {key} has begun and is not complete");
                 return Ok(Verdict::new("", [Finding::new(problem, format!("kontiki rotate {key}"))]));

@@ -15,6 +15,7 @@ use std::{
 };
 
 use async_recursion::async_recursion as boxed;
+use k8s_openapi::api::core::v1::Node;
 pub(crate) use kubeconfig::issue as issue_kubeconfig;
 pub use kubeconfig::{renew_kubeconfig, write_kubeconfig};
 pub(crate) use machine::{NODE_BINARIES, SERVICE_PATH, has_binary, taken_ports};
@@ -23,7 +24,7 @@ use operations::{
     files::write_private,
     join::{Admin, Token},
 };
-use serde_json::{Value, json};
+use serde_json::json;
 pub use uninstall::{Consent, LEFT, uninstall};
 
 use crate::{
@@ -306,9 +307,8 @@ pub async fn label_node(config: &Config) -> Result<(), Error> {
     let node = kontiki::agent::last_options(&config.data_dir(Role::Agent))?;
     let Some(node) = node.filter(|_| config.roles() == Role::ALL) else { return Ok(()) };
     let admin = Admin::of(&config.data_dir(Role::Server), Some(config.api_port()), "kontiki-install")?;
-    let path = format!("/api/v1/nodes/{}", node.name);
     let patch = json!({"metadata": {"labels": {"node-role.kubernetes.io/control-plane": ""}}});
-    let patched = admin.ask::<Value>(http::Method::PATCH, &path, Some(&patch)).await;
+    let patched = admin.call(|api| async move { api.merge::<Node>("", &node.name, &patch).await }).await;
     patched.map(drop).map_err(|why| Error::Cluster(why.into()))
 }
 

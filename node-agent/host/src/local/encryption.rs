@@ -42,5 +42,5 @@ fn admin(data_dir: &Path, port: Option<u16>) -> Result<Admin, Error> {
 }
 
 async fn ask<T: DeserializeOwned>(admin: &Admin, method: http::Method, path: &str) -> Result<T, Error> {
-    admin.ask(method, path, None).await.map_err(|why| Error::Refused(why.to_string()))
+    admin.ask(method, path).await.map_err(|why| Error::Refused(why.to_string()))
 }

@@ -5,9 +5,9 @@ use std::time::{Duration, SystemTime};
 use async_recursion::async_recursion as boxed;
 use client::{error::chain, grpc::ClientTls};
 use futures::future::select_ok;
-use http::Method;
+use k8s_openapi::api::{coordination::v1::Lease, core::v1::Node};
 use kontiki::agent;
-use operations::{http::Client, join::tokens::Timestamp, pki::Pki};
+use operations::{http::Client, pki::Pki};
 use serde_json::Value;
 
 use super::lock;
@@ -88,29 +88,35 @@ pub(crate) fn node_options(config: &Config) -> Result<agent::Options, String> {
 
 async fn node_at(client: &Client, url: &str, name: &str) -> Result<(), String> {
     let address = url.trim_start_matches("https://").trim_end_matches('/');
-    let path = format!("/api/v1/nodes/{name}");
-    let node: Value = client.ask(Method::GET, address, &path, None).await.map_err(|why| chain(&why))?;
-    let path = format!("/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/{name}");
-    let lease: Value = client.ask(Method::GET, address, &path, None).await.map_err(|why| chain(&why))?;
+    let (node, lease) = node_and_lease(client, address, name).await.map_err(|why| chain(&why))?;
     judge(&node, &lease, lock::started(Role::Agent.as_str()).unwrap_or_else(SystemTime::now))
 }
 
+async fn node_and_lease(
+    client: &Client,
+    address: &str,
+    name: &str,
+) -> Result<(Node, Lease), operations::http::Error> {
+    let api = client.objects(address).await?;
+    Ok((api.get("", name).await?, api.get("kube-node-lease", name).await?))
+}
+
 /// The agent writes the Lease's time, so both times are of this machine's clock.
-fn judge(node: &Value, lease: &Value, started: SystemTime) -> Result<(), String> {
-    let renewed = lease["spec"]["renewTime"].as_str().and_then(|time| time.parse::<Timestamp>().ok());
-    if renewed.is_none_or(|time| SystemTime::from(time) < started) {
+fn judge(node: &Node, lease: &Lease, started: SystemTime) -> Result<(), String> {
+    let renewed = lease.spec.as_ref().and_then(|spec| spec.renew_time.as_ref());
+    if renewed.is_none_or(|time| SystemTime::from(time.0) < started) {
         return Err("it has not renewed the Lease of its Node".to_owned());
     }
-    let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();
-    match conditions.find(|condition| condition["type"] == "Ready") {
-        Some(ready) if ready["status"] == "True" => Ok(()),
-        ready => Err(ready.and_then(|ready| ready["message"].as_str()).unwrap_or("no status").to_owned()),
+    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    match conditions.find(|condition| condition.type_ == "Ready") {
+        Some(ready) if ready.status == "True" => Ok(()),
+        ready => Err(ready.and_then(|ready| ready.message.as_deref()).unwrap_or("no status").to_owned()),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{from_value, json};
 
     use super::*;
 
@@ -120,6 +126,7 @@ mod tests {
             let node =
                 json!({"status": {"conditions": [{"type": "Ready", "status": status, "message": "why"}]}});
             let lease = json!({"spec": {"renewTime": "1970-01-01T00:00:10.000000Z"}});
+            let (node, lease) = (from_value(node).unwrap(), from_value(lease).unwrap());
             judge(&node, &lease, SystemTime::UNIX_EPOCH + Duration::from_secs(started_s))
         };
         assert_eq!(judge("True", 9), Ok(()));

@@ -14,7 +14,7 @@ use operations::{
     join::{Admin, server},
     upgrade::{Cluster, Goal, Machine, Phase, Spec, Upgrade, obstacle_to_finalizing, servers_in_order},
 };
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -60,10 +60,7 @@ impl Administrator {
     /// The current or last upgrade.
     #[boxed]
     pub async fn status(&self) -> Result<Option<Upgrade>, Error> {
-        match self.admin.ask(Method::GET, Upgrade::PATH, None).await {
-            Err(Refused { code: 404, .. }) => Ok(None),
-            answer => Ok(Some(answer?)),
-        }
+        Ok(self.admin.call(|api| async move { Upgrade::find(&api).await }).await?)
     }
 
     /// Checks the cluster and a binary. The nodes in `skip` take no part.
@@ -81,7 +78,7 @@ impl Administrator {
             ));
         }
         if let Err(Refused { code: 404, .. }) =
-            self.admin.ask::<Value>(Method::GET, "/kontiki/upgrade", None).await
+            self.admin.ask::<serde::de::IgnoredAny>(Method::GET, "/kontiki/upgrade").await
         {
             return refuse(
                 "this server was not set up with `kontiki install`: upgrade its cluster by hand".to_owned(),
@@ -132,16 +129,18 @@ impl Administrator {
         if !binary::is_present(&spec).await? {
             copy.keep(&spec).await?;
         }
-        let definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
-        match self.admin.ask::<Value>(Method::POST, definitions, Some(&Upgrade::definition())).await {
+        let definition = &Upgrade::definition();
+        match self.admin.call(|api| async move { api.create(definition).await }).await {
             Ok(_) | Err(Refused { code: 409, .. }) => {}
             Err(why) => return Err(why.into()),
         }
-        let (method, path) =
-            if last.is_some() { (Method::PUT, Upgrade::PATH) } else { (Method::POST, Upgrade::COLLECTION) };
-        let (object, started) = (Upgrade::manifest(&spec, last.as_ref()), Instant::now());
+        let exists = last.is_some();
+        let (object, started) = (&Upgrade::manifest(&spec, last.as_ref()), Instant::now());
         loop {
-            match self.admin.ask::<Value>(method.clone(), path, Some(&object)).await {
+            let write = |api: client::Client| async move {
+                if exists { api.update(object).await } else { api.create(object).await }
+            };
+            match self.admin.call(write).await {
                 Ok(_) => return Ok(spec),
                 Err(Refused { code: 404 | 405 | 503, .. }) if started.elapsed() < WRITE_PATIENCE => {
                     sleep(POLL).await
@@ -166,8 +165,8 @@ impl Administrator {
             if let Some(why) = objection(&upgrade, &self.cluster().await?, goal) {
                 return refuse(why);
             }
-            let patch = upgrade.patch("spec", &json!({"goal": goal, "machines": upgrade.spec.machines}));
-            match self.admin.ask::<Upgrade>(Method::PATCH, Upgrade::PATH, Some(&patch)).await {
+            let patch = json!({"spec": {"goal": goal, "machines": upgrade.spec.machines}});
+            match self.admin.call(|api| async move { api.merge_seen(&upgrade, patch).await }).await {
                 Err(Refused { code: 409, .. }) if started.elapsed() < WRITE_PATIENCE => sleep(POLL).await,
                 patched => return Ok(patched?.spec),
             }
@@ -205,16 +204,8 @@ impl Administrator {
 
     async fn cluster(&self) -> Result<Cluster, Error> {
         let members = server::list(&self.data_dir, self.port).await?;
-        let get = |path: &'static str| self.admin.ask::<Value>(Method::GET, path, None);
-        let leases = get("/apis/coordination.k8s.io/v1/namespaces/kube-system/leases").await?;
-        let cluster_info = get("/api/v1/namespaces/kube-public/configmaps/cluster-info").await?;
-        let nodes = get("/api/v1/nodes").await?;
-        Ok(Cluster::new(&members, items(&leases), &cluster_info, items(&nodes)))
+        Ok(self.admin.call(|api| async move { Cluster::observe(&api, &members).await }).await?)
     }
-}
-
-fn items(list: &Value) -> &[Value] {
-    list["items"].as_array().map(Vec::as_slice).unwrap_or_default()
 }
 
 fn refuse<T>(why: String) -> Result<T, Error> {

@@ -32,7 +32,6 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
             "apiserver",
             "store",
             "store-client",
-            "controllers",
             "multicluster",
         ],
     ),

@@ -47,6 +47,7 @@ const RULES: &[Rule] = &[
             "node-agent/runtime/src/streaming/",
             "node-agent/ingress/",
             // Hands a connection that tonic did not make to tonic.
+            "control-plane/operations/src/http.rs",
             "store/client/src/remote/tls.rs",
             // Serves connections: behind tonic's server a put takes an eighth more.
             "store/src/server/listeners/transport.rs",
