@@ -18,10 +18,6 @@ impl apiserver::Report for Report {
         write_process(text);
     }
 
-    fn health(&self) -> Vec<(String, Result<(), String>)> {
-        Vec::new()
-    }
-
     fn component_metrics(&self, component: &str) -> Option<BoxFuture<'static, Option<String>>> {
         self.0.clone().filter(|_| component == "etcd").map(|routes| of_store(routes).boxed())
     }

@@ -251,7 +251,7 @@ impl Options {
         }
         #[cfg(feature = "monitoring")]
         if let Some(text) = &self.prometheus {
-            text.parse::<monitoring::prometheus::Location>().map_err(Error::Options)?;
+            text.parse::<monitoring::prometheus::Location>().map_err(|why| Error::Options(why.0))?;
         }
         self.history()?;
         self.history_window_s()?;

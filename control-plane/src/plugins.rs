@@ -161,7 +161,7 @@ impl apiserver::Report for Report {
         Some(std::future::ready(Some(text)).boxed())
     }
 
-    fn health(&self) -> Vec<(String, Result<(), String>)> {
+    fn health(&self) -> Vec<(String, api::Health)> {
         self.monitor.health()
     }
 }

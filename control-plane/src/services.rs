@@ -53,7 +53,7 @@ fn start_monitoring(wiring: &mut Wiring<'_>) -> Result<(), Error> {
     use monitoring::{prometheus::Alerts, state};
 
     let location =
-        wiring.options.prometheus.as_deref().map(str::parse).transpose().map_err(Error::Options)?;
+        wiring.options.prometheus.as_deref().map(str::parse).transpose().map_err(Error::options)?;
     let prometheus = monitoring::Prometheus::new(wiring.access.clone(), location);
     wiring.access.serve(state::PATH, std::sync::Arc::new(state::State::new(wiring.access.clone())));
     wiring.access.serve("logs", std::sync::Arc::new(monitoring::logs::Logs::new(wiring.access.clone())));

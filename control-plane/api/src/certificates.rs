@@ -14,7 +14,7 @@ use x509_parser::{
     x509::X509Name,
 };
 
-use crate::pem;
+use crate::{Invalid, pem};
 
 /// The last number in the identifier 2.5.4.N of the attribute "common name".
 pub const COMMON_NAME: u8 = 3;
@@ -23,11 +23,6 @@ pub const ORGANIZATION: u8 = 10;
 /// The same of the attributes that describe a subject and decide nothing: serial number, country, locality, province, street, organizational unit
 /// and postal code. Upstream's signer keeps no others either.
 const DESCRIPTIONS: [u8; 7] = [5, 6, 7, 8, 9, 11, 17];
-
-/// A certificate or request that cannot be accepted; the message is shown to the user.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct Invalid(String);
 
 /// Whom a certificate or a request names.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

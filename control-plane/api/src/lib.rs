@@ -10,7 +10,9 @@ pub mod certificates;
 mod cidrs;
 pub mod discovery;
 pub mod duration;
+mod health;
 pub mod identity;
+mod invalid;
 #[doc(hidden)]
 pub mod known_bugs;
 pub mod kubeconfig;
@@ -36,6 +38,8 @@ pub mod traffic_claims;
 mod version;
 
 pub use cidrs::{Cidrs, CidrsError, Family};
+pub use health::Health;
+pub use invalid::Invalid;
 pub use resource::{GroupResource, GroupVersionKind, GroupVersionResource};
 pub use status::{Reason, Status};
 pub use version::KubernetesVersion;

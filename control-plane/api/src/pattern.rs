@@ -5,6 +5,8 @@ use std::collections::HashMap;
 
 use regex::{Regex, RegexBuilder};
 
+use crate::Invalid;
+
 /// Bytes of one compiled pattern. A bound of some hundred repetitions of any letter needs less; Go would take more, and a definition may have
 /// thousands of patterns.
 const BYTES_MAX: usize = 2 * 1024 * 1024;
@@ -19,8 +21,8 @@ const REPETITIONS_MAX: u32 = 1_000;
 /// Compiles a pattern as Go understands it. The error is in Go's words where people compare them.
 ///
 /// The [`Regex`] shows the translation; who needs the pattern as it was written keeps it.
-pub fn compile(pattern: &str) -> Result<Regex, String> {
-    compile_within(pattern, BYTES_MAX)
+pub fn compile(pattern: &str) -> Result<Regex, Invalid> {
+    compile_within(pattern, BYTES_MAX).map_err(Invalid)
 }
 
 /// The patterns of one schema. Each is compiled once, however many fields have it.
@@ -36,7 +38,7 @@ impl Patterns {
         if let Some(compiled) = self.compiled.get(pattern) {
             return Ok(compiled.clone());
         }
-        let mut compiled = compile(pattern);
+        let mut compiled = compile_within(pattern, BYTES_MAX);
         if compiled.is_err() && self.large < LARGE_PATTERNS_MAX {
             self.large += 1;
             compiled = compile_within(pattern, LARGE_BYTES_MAX);
@@ -307,7 +309,7 @@ mod tests {
             ("a{2}*", "invalid nested repetition operator: `{2}*`"),
             ("a{1001}", "invalid repeat count: `{1001}`"),
         ] {
-            assert_eq!(compile(pattern).unwrap_err(), format!("error parsing regexp: {why}"));
+            assert_eq!(compile(pattern).unwrap_err().0, format!("error parsing regexp: {why}"));
         }
     }
 }

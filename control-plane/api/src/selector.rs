@@ -5,12 +5,10 @@
 
 use serde_json::Value;
 
-use crate::names::{is_label_value, is_qualified_name};
-
-/// A selector that cannot be parsed; the message is shown to the user.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct Invalid(pub String);
+use crate::{
+    Invalid,
+    names::{is_label_value, is_qualified_name},
+};
 
 /// Longest selector text that is accepted, in bytes: a selector is matched against every object of a list.
 const TEXT_BYTES_MAX: usize = 64 * 1024;

@@ -271,14 +271,14 @@ impl Validity {
     }
 
     /// Says what an operator should know, as the rest of a sentence about the certificate: `has expired`.
-    pub fn check(self, now_s: i64) -> Result<(), String> {
+    pub fn check(self, now_s: i64) -> Result<(), api::Invalid> {
         let Self { from_s, until_s } = self;
         if now_s < from_s {
-            Err("is not valid yet, unless this machine's clock is behind".to_owned())
+            Err("is not valid yet, unless this machine's clock is behind".into())
         } else if now_s >= until_s {
-            Err("has expired".to_owned())
+            Err("has expired".into())
         } else if until_s - now_s < Self::WARNING_S.min((until_s - from_s) / 10) {
-            Err(format!("expires in {} hours", (until_s - now_s) / 3600))
+            Err(api::Invalid(format!("expires in {} hours", (until_s - now_s) / 3600)))
         } else {
             Ok(())
         }

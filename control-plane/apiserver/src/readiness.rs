@@ -67,7 +67,7 @@ impl Readiness {
     }
 
     /// Lets a request in, or says why not.
-    pub async fn let_in(&self, is_remote: bool, what: &Attributes) -> Result<(), &'static str> {
+    pub(crate) async fn let_in(&self, is_remote: bool, what: &Attributes) -> Result<(), &'static str> {
         const STALE: &str = "this server is cut off from the store or far behind it";
         if !self.has_started() && !known_bugs::is_on(Bug::K5) {
             let start = async {

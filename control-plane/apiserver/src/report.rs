@@ -1,5 +1,6 @@
 //! Metrics and health checks that the embedding program adds to the server's own.
 
+use api::Health;
 use futures::future::BoxFuture;
 
 /// A source of further metrics and health checks; see [`Handle::add_report`](crate::Handle::add_report).
@@ -8,7 +9,9 @@ pub trait Report: Send + Sync {
     fn metrics(&self, text: &mut String);
 
     /// Checks by name, served at `/healthz/plugins`. They never decide `/healthz`, `/livez` or `/readyz`.
-    fn health(&self) -> Vec<(String, Result<(), String>)>;
+    fn health(&self) -> Vec<(String, Health)> {
+        Vec::new()
+    }
 
     /// The page `/metrics/COMPONENT` in the same format, if this report has it. The future answers `None` if it fails.
     fn component_metrics(&self, _component: &str) -> Option<BoxFuture<'static, Option<String>>> {

@@ -189,11 +189,11 @@ pub fn ephemeral_claim(pod: &str, volume: &str) -> String {
 }
 
 /// Refuses a claim that has the name of a pod's ephemeral volume but was not made for it.
-pub fn check_owner(claim: &PersistentVolumeClaim, pod: (&str, &str, &str)) -> Result<(), String> {
+pub fn check_owner(claim: &PersistentVolumeClaim, pod: (&str, &str, &str)) -> Result<(), api::Invalid> {
     let (namespace, name, uid) = pod;
     if refs::is_controlled_by(&claim.metadata, uid) {
         return Ok(());
     }
     let claim = format!("{}/{}", refs::namespace(claim), refs::name(claim));
-    Err(format!("PVC {claim} was not created for pod {namespace}/{name} (pod is not owner)"))
+    Err(api::Invalid(format!("PVC {claim} was not created for pod {namespace}/{name} (pod is not owner)")))
 }

@@ -213,7 +213,7 @@ impl<'a> Backends<'a> {
     }
 
     /// As [`Backends::find`] for TCP, but the Service may be of type ExternalName.
-    pub fn find_or_follow(&mut self, service: Key, port: PortRef) -> Result<Arc<Backend>, String> {
+    pub(crate) fn find_or_follow(&mut self, service: Key, port: PortRef) -> Result<Arc<Backend>, String> {
         let spec = self.services.get(&service).copied().and_then(|found| found.spec.as_ref());
         let Some(spec) = spec.filter(|spec| spec.type_.as_deref() == Some("ExternalName")) else {
             return self.find(service, port, "TCP");
@@ -237,7 +237,7 @@ impl<'a> Backends<'a> {
 
     /// The pods behind `NAME.NAMESPACE.svc` or a cluster IP, for a rule of the namespace `from`. Nothing for other hosts.
     /// Nodes do not ask the cluster's DNS, so these are resolved here.
-    pub fn find_by_host(
+    pub(crate) fn find_by_host(
         &mut self,
         from: &str,
         host: &str,
@@ -301,7 +301,7 @@ impl<'a> Backends<'a> {
     }
 
     /// The pods of a port with the protocol `TCP` or `UDP`, or what is missing.
-    pub fn find(
+    pub(crate) fn find(
         &mut self,
         service: Key,
         port: PortRef,

@@ -132,7 +132,7 @@ pub(crate) struct Budget<'a> {
 
 impl Budget<'_> {
     /// Compiles an expression, or says what is wrong with it as the end of a sentence.
-    pub fn compile(&mut self, text: &str) -> Result<Pattern, &'static str> {
+    pub(crate) fn compile(&mut self, text: &str) -> Result<Pattern, &'static str> {
         self.check()?;
         let (pattern, cost) = self.cache.get(text);
         self.by_object += cost;

@@ -84,7 +84,7 @@ impl apiserver::Report for Health {
         text.extend(all.split_inclusive('\n').filter(|line| !line.contains("kontiki_plugin_")));
     }
 
-    fn health(&self) -> Vec<(String, Result<(), String>)> {
+    fn health(&self) -> Vec<(String, api::Health)> {
         self.0.lock().health()
     }
 }

@@ -68,7 +68,7 @@ pub enum Error {
     #[error("setting volumes up was interrupted")]
     Interrupted,
     #[error(transparent)]
-    Owner(#[from] api::selector::Invalid),
+    Owner(#[from] api::Invalid),
     #[error(transparent)]
     Budget(#[from] budget::Exceeded),
     #[error(transparent)]

@@ -163,8 +163,7 @@ async fn find(shared: &Shared, pod: &Pod, volume: &Volume, name: &str) -> Result
     let claim: PersistentVolumeClaim =
         client.get(namespace, name).await.map_err(ClaimError::Fetch).map_err(faulty)?;
     if volume.ephemeral.is_some() {
-        volumes::check_owner(&claim, (namespace, spec::name(pod), spec::uid(pod)))
-            .map_err(api::selector::Invalid)?;
+        volumes::check_owner(&claim, (namespace, spec::name(pod), spec::uid(pod)))?;
     }
     let bound = bound_volume(&claim).map_err(faulty)?;
     let fetch = |e| ClaimError::FetchVolume(bound.to_owned(), e);

@@ -85,7 +85,7 @@ pub fn without_empty_variables(program: Command) -> Command {
 }
 
 /// Reads a value of a flag that is on or off, in all spellings that Go accepts.
-pub fn boolean(text: &str) -> Result<bool, String> {
+pub(crate) fn boolean(text: &str) -> Result<bool, String> {
     match text {
         "1" | "t" | "T" | "true" | "True" | "TRUE" => Ok(true),
         "0" | "f" | "F" | "false" | "False" | "FALSE" => Ok(false),

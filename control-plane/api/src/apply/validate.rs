@@ -9,7 +9,7 @@ use super::{set::Element, walk::identity};
 use crate::schema::{ListKind, Shape, Table, TypeId};
 
 /// Says what is wrong first, after the path to it.
-pub fn validate(table: &Table, ty: TypeId, value: &Value) -> Result<(), String> {
+pub(crate) fn validate(table: &Table, ty: TypeId, value: &Value) -> Result<(), String> {
     value_at(table, ty, value, &mut String::new())
 }
 

@@ -25,7 +25,7 @@ pub use self::{
     cost::{Cost, is_counted, is_limited},
     pod::{Basis, Half, pod_total},
 };
-use crate::{GroupResource, meta};
+use crate::{GroupResource, Invalid, meta};
 
 /// A write that may cost something.
 pub struct Charge<'a> {
@@ -102,7 +102,7 @@ impl Quota {
 
     /// What `status.used` would be after a write, or `None` if the write costs this quota nothing. The error is why the
     /// write must be refused.
-    pub fn charge(&self, charge: &Charge<'_>) -> Result<Option<Amounts>, String> {
+    pub fn charge(&self, charge: &Charge<'_>) -> Result<Option<Amounts>, Invalid> {
         let limited = self.hard.filtered(|name| is_limited(charge.resource, name));
         let cost = Cost::of(charge.resource, charge.new);
         if limited.is_empty() || !self.covers(&cost) {
@@ -112,17 +112,21 @@ impl Quota {
             && charge.resource.resource == "pods"
             && let Some(why) = pod::unsaid(charge.new, &limited)
         {
-            return Err(format!("failed quota: {}: {why}", self.name));
+            return Err(Invalid(format!("failed quota: {}: {why}", self.name)));
         }
         if limited.names().any(|name| self.used.get(name).is_none()) {
             let names: Vec<&str> = limited.names().collect();
-            return Err(format!("status unknown for quota: {}, resources: {}", self.name, names.join(",")));
+            return Err(Invalid(format!(
+                "status unknown for quota: {}, resources: {}",
+                self.name,
+                names.join(",")
+            )));
         }
         let taken = cost.at(charge.now);
         let negative: Vec<&str> =
             taken.iter().filter(|(_, a)| a.is_negative()).map(|(name, _)| name).collect();
         if !negative.is_empty() {
-            return Err(format!("quota usage is negative for resource(s): {}", negative.join(",")));
+            return Err(Invalid(format!("quota usage is negative for resource(s): {}", negative.join(","))));
         }
         let before = charge.old.map(|old| Cost::of(charge.resource, old)).filter(|old| self.covers(old));
         let requested =
@@ -138,13 +142,13 @@ impl Quota {
             let exceeded = wanted.exceeding(&self.hard);
             if !exceeded.is_empty() {
                 let only = |amounts: &Amounts| amounts.filtered(|name| exceeded.contains(name));
-                return Err(format!(
+                return Err(Invalid(format!(
                     "exceeded quota: {}, requested: {}, used: {}, limited: {}",
                     self.name,
                     only(&requested),
                     only(&self.used),
                     only(&self.hard)
-                ));
+                )));
             }
         }
         Ok(Some(used))

@@ -139,7 +139,10 @@ fn quota(spec: Value, used: Value) -> Quota {
 fn charge(quota: &Quota, of: &str, old: Option<&Value>, new: &Value) -> Result<String, String> {
     let now = Timestamp::from_second(1000).unwrap();
     let charge = Charge { resource: &resource(of), subresource: "", old, new, now };
-    quota.charge(&charge).map(|used| used.map_or("free".to_owned(), |used| used.to_string()))
+    quota
+        .charge(&charge)
+        .map(|used| used.map_or("free".to_owned(), |used| used.to_string()))
+        .map_err(|why| why.0)
 }
 
 #[test]

@@ -26,7 +26,7 @@ use serde_json::Value;
 
 pub use availability::{catch_up, follow};
 pub use discovery::{group_versions, resources};
-pub use proxy::{call, get, serve};
+pub(crate) use proxy::{call, get, serve};
 
 use self::{clients::Clients, identity::FrontProxy};
 use crate::{

@@ -106,7 +106,7 @@ pub async fn get(
 }
 
 /// Sends a request for somebody, and waits for the head of the answer.
-pub async fn call(
+pub(crate) async fn call(
     aggregator: &Aggregator,
     who: &Identity,
     backend: &Backend,

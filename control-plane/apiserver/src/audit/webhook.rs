@@ -51,7 +51,7 @@ struct Courier {
 
 impl Webhook {
     /// Reads a kubeconfig. Records are sent once [`Sending::run`] runs.
-    pub fn open(path: &Path, lost: Counter) -> Result<(Self, Sending), String> {
+    pub(crate) fn open(path: &Path, lost: Counter) -> Result<(Self, Sending), String> {
         let service = Endpoint::read(path)?;
         let (queue, events) = mpsc::channel(limits::AUDIT_QUEUE_EVENTS);
         let waiting = Arc::new(AtomicUsize::new(0));

@@ -161,7 +161,7 @@ impl Authenticator {
     }
 
     /// Also believes the token webhook and the proxies of these options.
-    pub fn with(self, options: &delegated::Options) -> Result<Self, String> {
+    pub(crate) fn with(self, options: &delegated::Options) -> Result<Self, String> {
         let (headers, webhook) =
             (request_header::Names::new(options)?, token_webhook::TokenWebhook::open(options)?);
         Ok(Self { headers, webhook, ..self })

@@ -87,7 +87,7 @@ struct Condition {
 }
 
 /// Reads the text of a file, and the kubeconfigs that it names. A failure names the first field that is wrong.
-pub fn read(text: &str) -> Result<Chain, String> {
+pub(crate) fn read(text: &str) -> Result<Chain, String> {
     let Configuration { api_version, kind, authorizers } =
         serde_saphyr::from_str(text).map_err(|why| why.to_string())?;
     let versions =

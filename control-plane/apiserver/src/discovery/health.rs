@@ -84,7 +84,8 @@ pub fn plugins(handler: &Handler, single: &str) -> Response {
     if checks.is_empty() && !single.is_empty() {
         return reply::text(404, "404 page not found\n");
     }
-    let checks: Vec<_> = checks.iter().map(|(name, health)| (name.as_str(), health.is_ok())).collect();
+    let checks: Vec<_> =
+        checks.iter().map(|(name, health)| (name.as_str(), *health == api::Health::Healthy)).collect();
     verdict("plugins", &checks)
 }
 

@@ -9,7 +9,11 @@ use tokio_util::sync::CancellationToken;
 use crate::limits;
 
 /// Gives `apply` the text of a file whenever it has changed, until shutdown. One that cannot be used changes nothing.
-pub async fn follow(path: PathBuf, shutdown: CancellationToken, apply: impl Fn(&str) -> Result<(), String>) {
+pub(crate) async fn follow(
+    path: PathBuf,
+    shutdown: CancellationToken,
+    apply: impl Fn(&str) -> Result<(), String>,
+) {
     let mut known = std::fs::read_to_string(&path).ok();
     while shutdown.run_until_cancelled(tokio::time::sleep(limits::CONFIG_RELOAD_PERIOD)).await.is_some() {
         let text = std::fs::read_to_string(&path).ok();

@@ -44,7 +44,7 @@ impl Clients {
     }
 
     /// The client for a destination, made when there is none.
-    pub fn of(&self, to: &Destination) -> Result<Arc<Client>, String> {
+    pub(crate) fn of(&self, to: &Destination) -> Result<Arc<Client>, String> {
         let key =
             Key { authority: to.authority.clone(), service: to.service.clone(), bundle: to.bundle.clone() };
         self.known.get(&key, || self.make(to).map(Arc::new))

@@ -32,7 +32,7 @@ pub struct Destination {
 
 impl Destination {
     /// Reads a `WebhookClientConfig`.
-    pub fn read(config: &Value) -> Result<Self, String> {
+    pub(crate) fn read(config: &Value) -> Result<Self, String> {
         let bundle = config.get("caBundle").and_then(Value::as_str).unwrap_or_default();
         let mut bundle =
             STANDARD.decode(bundle).map_err(|why| format!("illegal base64 data in caBundle: {why}"))?;

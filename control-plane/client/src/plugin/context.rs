@@ -180,7 +180,7 @@ impl Context {
     }
 
     /// Says whether the plugin can do its work, or why not. A run begins healthy. Being unhealthy restarts nothing.
-    pub fn set_health(&self, health: Result<(), String>) {
+    pub fn set_health(&self, health: api::Health) {
         *self.run.report.health.lock() = health;
     }
 

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use api::Health;
 use parking_lot::Mutex;
 use prometheus_client::{
     encoding::text::encode_registry,
@@ -31,7 +32,7 @@ pub(super) struct State {
 
 /// What one run says of itself.
 pub(super) struct Report {
-    pub(super) health: Mutex<Result<(), String>>,
+    pub(super) health: Mutex<Health>,
     pub(super) metrics: Mutex<Registry>,
     /// Those without the plugin's prefix.
     pub(super) standard_metrics: Mutex<Registry>,
@@ -45,7 +46,7 @@ impl Report {
         let guard = if plugin.starts_with(|first: char| first.is_ascii_digit()) { "_" } else { "" };
         let prefix = format!("{guard}{}", plugin.replace('-', "_"));
         Self {
-            health: Mutex::new(Ok(())),
+            health: Mutex::new(Health::Healthy),
             metrics: Mutex::new(Registry::with_prefix(prefix)),
             standard_metrics: Mutex::default(),
             queues: Mutex::default(),
@@ -55,13 +56,13 @@ impl Report {
 
 impl Monitor {
     /// The health of each plugin, by name. A standby is healthy; a plugin that waits for its restart is not.
-    pub fn health(&self) -> Vec<(String, Result<(), String>)> {
-        let health = |state: &State| -> Result<(), String> {
+    pub fn health(&self) -> Vec<(String, Health)> {
+        let health = |state: &State| {
             let (failure, report) = (state.failure.lock().clone(), state.current.lock().clone());
             match (failure, report) {
-                (Some(failure), _) => Err(failure),
+                (Some(failure), _) => Health::Unhealthy(failure),
                 (None, Some(report)) => report.health.lock().clone(),
-                (None, None) => Ok(()),
+                (None, None) => Health::Healthy,
             }
         };
         self.all().into_iter().map(|(name, state)| (name, health(&state))).collect()

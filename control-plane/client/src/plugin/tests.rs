@@ -1,6 +1,9 @@
 use std::{sync::Arc, time::Duration};
 
-use api::objects::{Fence, Objects as _, Target, WriteOptions};
+use api::{
+    Health,
+    objects::{Fence, Objects as _, Target, WriteOptions},
+};
 use async_trait::async_trait;
 use k8s_openapi::api::{
     coordination::v1::Lease,
@@ -99,11 +102,14 @@ async fn a_plugin_that_fails_is_restarted_alone_and_leaves_nothing_behind() {
     let steady = Probe::new("steady", group);
     let (monitor, shutdown) = start(&fake::Objects::new(), &[&flaky, &steady]);
     sleep(Duration::from_millis(100)).await;
-    assert_eq!(monitor.health(), [("flaky".to_owned(), Err("no".to_owned())), ("steady".to_owned(), Ok(()))]);
+    assert_eq!(
+        monitor.health(),
+        [("flaky".to_owned(), Health::Unhealthy("no".to_owned())), ("steady".to_owned(), Health::Healthy)]
+    );
     assert_eq!(flaky.holders(), 0);
     sleep(MINUTE).await;
     assert_eq!((flaky.runs(), flaky.holders(), steady.runs(), steady.holders()), (4, 2, 1, 2));
-    assert!(monitor.health().iter().all(|(_, health)| health.is_ok()));
+    assert!(monitor.health().iter().all(|(_, health)| *health == Health::Healthy));
     let mut text = String::new();
     monitor.write_metrics(&mut text);
     assert!(text.contains("kontiki_plugin_restarts_total{plugin=\"flaky\"} 3\n"), "{text}");

@@ -95,7 +95,7 @@ impl Reconcile for Controller {
                 if let Err(why) =
                     volumes::check_owner(&present, (&key.namespace, &key.name, refs::uid(&*pod)))
                 {
-                    report(why.clone());
+                    report(why.to_string());
                     return Err(Error::internal("use the claim of an ephemeral volume", name, why));
                 }
                 continue;

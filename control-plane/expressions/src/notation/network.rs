@@ -40,7 +40,7 @@ fn mask(address: IpAddr, bits: u8) -> IpAddr {
 }
 
 /// An address that is neither mapped from IPv4 nor has a zone.
-pub fn parse_ip(text: &str) -> Result<IpAddr, String> {
+pub(crate) fn parse_ip(text: &str) -> Result<IpAddr, String> {
     if text.contains('%') {
         return Err(format!("IP address {text:?} with zone value is not allowed"));
     }
@@ -58,7 +58,7 @@ pub fn parse_ip(text: &str) -> Result<IpAddr, String> {
 }
 
 /// As [`parse_ip`], with a prefix.
-pub fn parse_cidr(text: &str) -> Result<Cidr, String> {
+pub(crate) fn parse_cidr(text: &str) -> Result<Cidr, String> {
     let wrong = |what: &str| {
         let context = "network address parse error during conversion from string";
         format!("{context}: {context}: netip.ParsePrefix({text:?}): {what}")

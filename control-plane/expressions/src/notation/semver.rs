@@ -39,7 +39,7 @@ fn is_identifier(text: &str) -> bool {
 }
 
 /// A version with all three numbers.
-pub fn parse(text: &str) -> Result<Version, String> {
+pub(crate) fn parse(text: &str) -> Result<Version, String> {
     if text.is_empty() {
         return Err("Version string empty".to_owned());
     }
@@ -81,7 +81,7 @@ fn identifier(text: &str) -> Result<Identifier, String> {
 }
 
 /// Without `v` and leading zeros, and with all three numbers.
-pub fn normalized(text: &str) -> Result<String, String> {
+pub(crate) fn normalized(text: &str) -> Result<String, String> {
     let text = text.strip_prefix('v').unwrap_or(text);
     let mut parts: Vec<String> = text.splitn(3, '.').map(str::to_owned).collect();
     for part in parts.iter_mut().filter(|part| part.len() > 1) {

@@ -91,7 +91,7 @@ impl Timestamp {
             if zone.is_empty() || zone == "UTC" {
                 return Ok(self.at(Offset::UTC));
             }
-            let found = api::schedule::time_zone(zone)?;
+            let found = api::schedule::time_zone(zone).map_err(|why| why.0)?;
             let moment = jiff::Timestamp::from_nanosecond(self.nanos).unwrap_or(jiff::Timestamp::MAX);
             return Ok(self.at(found.to_offset(moment)));
         };

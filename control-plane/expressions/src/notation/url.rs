@@ -39,11 +39,11 @@ impl Url {
 }
 
 /// Whether it is a URL that a request can have: absolute, or a path from the root.
-pub fn check(text: &str) -> Result<Url, String> {
+pub(crate) fn check(text: &str) -> Result<Url, String> {
     split(text, text).map_err(|what| format!("parse {text:?}: {what}"))
 }
 
-pub fn parse(text: &str) -> Result<Url, String> {
+pub(crate) fn parse(text: &str) -> Result<Url, String> {
     check(text)?;
     let (whole, fragment) = text.split_once('#').unwrap_or((text, ""));
     let url = split(whole, text).map_err(|what| format!("parse {text:?}: {what}"))?;

@@ -89,7 +89,7 @@ impl Meter {
         }
         self.work = self.work.saturating_add(REGEX_WORK);
         self.work(0)?;
-        let compiled = Arc::new(api::pattern::compile(text).map_err(Failure::said)?);
+        let compiled = Arc::new(api::pattern::compile(text).map_err(|why| Failure::said(why.0))?);
         if self.computed.len() >= REGEX_CACHE_MAX {
             self.computed.remove(0);
         }

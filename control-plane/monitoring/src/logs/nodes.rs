@@ -17,7 +17,7 @@ const SIMULATED: &str = "kontiki.io/simulated";
 
 /// The nodes of a cluster.
 #[async_trait]
-pub trait Nodes: Send + Sync {
+pub(super) trait Nodes: Send + Sync {
     /// Those that may have logs; `None` if that is not known.
     fn names(&self) -> Option<Vec<String>>;
 

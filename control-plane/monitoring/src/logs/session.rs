@@ -52,7 +52,7 @@ struct Summary {
 }
 
 impl Session {
-    pub fn new(nodes: Arc<dyn Nodes>, mut search: Search, now: Timestamp) -> Self {
+    pub(super) fn new(nodes: Arc<dyn Nodes>, mut search: Search, now: Timestamp) -> Self {
         if !search.follow {
             search.until = search.until.or(now.checked_add(CLOCK_SKEW).ok());
         }

@@ -12,7 +12,7 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use api::{GroupVersionResource, Status};
+use api::{GroupVersionResource, Invalid, Status};
 use apiserver::endpoint::{Access, encode};
 use bytes::Bytes;
 use http::Request;
@@ -39,12 +39,13 @@ enum Route {
 }
 
 impl FromStr for Location {
-    type Err = String;
+    type Err = Invalid;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, Invalid> {
         let wrong = || {
-            "prometheus must be an http or https URL without user and query, or NAMESPACE/SERVICE:PORT"
-                .to_owned()
+            Invalid::from(
+                "prometheus must be an http or https URL without user and query, or NAMESPACE/SERVICE:PORT",
+            )
         };
         let text = text.trim_end_matches('/');
         let route = if text.starts_with("http://") || text.starts_with("https://") {

@@ -38,7 +38,7 @@ impl Options {
     /// ```
     /// let options = kontiki_monitoring::traces::Options::from_variables(&|name| std::env::var(name).ok());
     /// ```
-    pub fn from_variables(variable: &dyn Fn(&str) -> Option<String>) -> Result<Option<Self>, String> {
+    pub fn from_variables(variable: &dyn Fn(&str) -> Option<String>) -> Result<Option<Self>, api::Invalid> {
         let variable = |name: &str| variable(name).filter(|value| !value.is_empty());
         let general =
             || Some(format!("{}/v1/traces", variable("OTEL_EXPORTER_OTLP_ENDPOINT")?.trim_end_matches('/')));

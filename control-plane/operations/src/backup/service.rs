@@ -155,10 +155,6 @@ impl apiserver::Report for Service {
         }
         text.push_str(page.end().trim_end_matches("# EOF\n"));
     }
-
-    fn health(&self) -> Vec<(String, Result<(), String>)> {
-        Vec::new()
-    }
 }
 
 /// Time from the start to the first scheduled backup. A last backup from the future counts as one made now.

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use api::GroupResource;
+use api::{GroupResource, Invalid};
 use store_client::past::{Retention, Rule};
 
 use super::layout::{OBJECTS, PURGED};
@@ -47,17 +47,19 @@ impl Default for Options {
 
 impl Options {
     /// Applies a rule: `7d` sets the default retention, and `pods=1h` that of one resource.
-    pub fn set_retention(&mut self, rule: &str) -> Result<(), String> {
+    pub fn set_retention(&mut self, rule: &str) -> Result<(), Invalid> {
         let (resource, text) = rule.split_once('=').unwrap_or(("", rule));
-        let retention =
-            parse_duration(text).ok_or_else(|| format!("{text:?} is not a duration such as 4h or 7d"))?;
+        let retention = parse_duration(text)
+            .ok_or_else(|| Invalid(format!("{text:?} is not a duration such as 4h or 7d")))?;
         match resource {
-            "" if retention.is_zero() => return Err("the default retention cannot be zero".to_owned()),
+            "" if retention.is_zero() => return Err("the default retention cannot be zero".into()),
             "" => self.retention = retention,
             name if api::names::is_dns_subdomain(name) => {
                 self.resources.insert(name.to_owned(), retention);
             }
-            name => return Err(format!("{name:?} is not a resource such as pods or deployments.apps")),
+            name => {
+                return Err(Invalid(format!("{name:?} is not a resource such as pods or deployments.apps")));
+            }
         }
         Ok(())
     }

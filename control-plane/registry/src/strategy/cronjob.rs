@@ -81,7 +81,7 @@ fn schedule(text: &str, causes: &mut Vec<Cause>) {
     let path = "spec.schedule";
     if text.is_empty() {
         causes.push(Cause::required(path, ""));
-    } else if let Err(why) = Schedule::parse(text) {
+    } else if let Err(api::Invalid(why)) = Schedule::parse(text) {
         causes.push(Cause::invalid(path, &text.into(), &why));
     }
     if text.contains("TZ") {
@@ -101,7 +101,7 @@ fn zone(value: Option<&Value>, causes: &mut Vec<Cause>) {
     } else {
         match time_zone(name) {
             Ok(_) => return,
-            Err(why) => why,
+            Err(why) => why.0,
         }
     };
     causes.push(Cause::invalid("spec.timeZone", value, &why));

@@ -82,7 +82,7 @@ where
             Ok(costs) => costs,
             // What was read from the cache may have been given back since.
             Err(_) if attempt == 0 => continue,
-            Err(why) => return Err(refuse(&why)),
+            Err(why) => return Err(refuse(&why.0)),
         };
         let (side, changed) = side(core, &cache, namespace, quotas, costs)?;
         match write(side).await? {
@@ -101,7 +101,7 @@ where
 }
 
 /// What each quota will have used, for those that the write costs something.
-fn costs(quotas: &[CachedQuota], charge: &Charge<'_>) -> Result<Vec<Option<Amounts>>, String> {
+fn costs(quotas: &[CachedQuota], charge: &Charge<'_>) -> Result<Vec<Option<Amounts>>, api::Invalid> {
     quotas.iter().map(|quota| Quota::of(&quota.object).charge(charge)).collect()
 }
 

@@ -7,6 +7,7 @@ mod profiles;
 
 use std::{collections::HashSet, path::PathBuf, sync::Arc, time::Duration};
 
+use api::Invalid;
 use client::PluginError;
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::Value;
@@ -30,11 +31,6 @@ const WITHOUT_EFFECT: [&str; 7] = [
     "parallelism",
     "percentageOfNodesToScore",
 ];
-
-/// What is wrong with a configuration.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct Invalid(String);
 
 /// Where an extender is, and whom to believe there.
 #[derive(Clone, Copy, Debug)]

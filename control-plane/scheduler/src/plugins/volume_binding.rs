@@ -53,7 +53,7 @@ pub fn blocker(pod: &Pod, storage: &Storage) -> Option<String> {
         if wanted.is_ephemeral
             && let Err(why) = volumes::check_owner(claim, (&pod.namespace, &pod.name, &pod.uid))
         {
-            return Some(why);
+            return Some(why.0);
         }
         is_unbound |= !volumes::is_fully_bound(claim) && delayed_class(claim, storage).is_none();
     }

@@ -266,7 +266,7 @@ pub(super) fn certificates(subject: &Subject) -> Result<Verdict, String> {
         let validity = pem.and_then(|pem| Validity::of(&pem).ok_or_else(|| "is damaged".to_owned()));
         let problem = validity.and_then(|validity| {
             ends.push(validity.until_s);
-            validity.check(now)
+            validity.check(now).map_err(|why| why.to_string())
         });
         findings.extend(
             problem

@@ -13,7 +13,7 @@ use http_client::tls::{Listed, Trust};
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
 use parking_lot::RwLock;
-use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
 use tokio::net::TcpStream;
@@ -29,17 +29,34 @@ use crate::Error;
 /// A certificate chain and its key.
 pub type Identity = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 
-/// What PEM says who this side is.
-pub fn identity(cert_pem: &[u8], key_pem: &[u8]) -> Result<Identity, String> {
-    let chain = certificates(cert_pem).map_err(|error| format!("certificate: {error}"))?;
-    let key = PrivateKeyDer::from_pem_slice(key_pem).map_err(|error| format!("key: {error}"))?;
-    Ok((chain, key))
+/// Why a certificate chain and its key cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum IdentityError {
+    /// The chain is not valid PEM.
+    #[error("certificate: {0}")]
+    Certificate(pem::Error),
+    /// The chain is empty.
+    #[error("certificate: there is none")]
+    NoCertificate,
+    /// The key is not valid PEM.
+    #[error("key: {0}")]
+    Key(pem::Error),
+    /// The key is unsupported or does not match the certificate.
+    #[error("certificate and key: {0}")]
+    Pair(rustls::Error),
 }
 
-fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
-    let found = found.map_err(|error| error.to_string())?;
-    if found.is_empty() { Err("there is none".to_owned()) } else { Ok(found) }
+/// Parses a certificate chain and its key from PEM.
+pub fn identity(cert_pem: &[u8], key_pem: &[u8]) -> Result<Identity, IdentityError> {
+    let chain = certificates(cert_pem).map_err(IdentityError::Certificate)?;
+    if chain.is_empty() {
+        return Err(IdentityError::NoCertificate);
+    }
+    Ok((chain, PrivateKeyDer::from_pem_slice(key_pem).map_err(IdentityError::Key)?))
+}
+
+fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, pem::Error> {
+    CertificateDer::pem_slice_iter(pem).collect()
 }
 
 /// A configuration that believes members whom the authorities vouch for.
@@ -47,28 +64,30 @@ pub fn config(tls: &Tls) -> Result<ClientConfig, Error> {
     let wrong = |error: String| Error::Invalid(format!("TLS: {error}"));
     let trusted = certificates(tls.ca_pem.as_bytes())
         .map_err(|error| wrong(format!("certificates of authorities: {error}")))?;
+    if trusted.is_empty() {
+        return Err(wrong("certificates of authorities: there is none".to_owned()));
+    }
     let mut roots = RootCertStore::empty();
     // Bundles may have some that nobody can use.
     if roots.add_parsable_certificates(trusted.iter().cloned()).0 == 0 {
         return Err(wrong("there is no certificate of an authority that can be used".to_owned()));
     }
     let own = tls.identity_pem.as_ref();
-    let own = own.map(|(cert, key)| identity(cert.as_bytes(), key.as_bytes())).transpose().map_err(wrong)?;
-    config_of(Trust::listed(roots, trusted, Listed::MayBeCa), own).map_err(wrong)
+    let own = own.map(|(cert, key)| identity(cert.as_bytes(), key.as_bytes())).transpose();
+    own.and_then(|own| config_of(Trust::listed(roots, trusted, Listed::MayBeCa), own))
+        .map_err(|error| wrong(error.to_string()))
 }
 
 /// A configuration that accepts any certificate of a member (`--insecure-skip-tls-verify`).
-pub fn insecure_config(own: Option<Identity>) -> Result<ClientConfig, String> {
+pub fn insecure_config(own: Option<Identity>) -> Result<ClientConfig, IdentityError> {
     config_of(Trust::insecure(), own)
 }
 
-fn config_of(trust: Trust, own: Option<Identity>) -> Result<ClientConfig, String> {
+fn config_of(trust: Trust, own: Option<Identity>) -> Result<ClientConfig, IdentityError> {
     let builder = trust.builder();
     let mut config = match own {
         None => builder.with_no_client_auth(),
-        Some((chain, key)) => builder
-            .with_client_auth_cert(chain, key)
-            .map_err(|error| format!("certificate and key: {error}"))?,
+        Some((chain, key)) => builder.with_client_auth_cert(chain, key).map_err(IdentityError::Pair)?,
     };
     config.alpn_protocols = vec![b"h2".to_vec()];
     Ok(config)

@@ -204,7 +204,7 @@ impl Del {
 }
 
 /// Reads the id of a lease, which is hexadecimal as with etcdctl.
-pub fn lease_id(text: &str) -> Result<i64, String> {
+pub(crate) fn lease_id(text: &str) -> Result<i64, String> {
     u64::from_str_radix(text, 16)
         .map(u64::cast_signed)
         .map_err(|_| format!("{text} is not a hexadecimal number"))

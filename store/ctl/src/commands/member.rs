@@ -67,7 +67,7 @@ pub enum Command {
 }
 
 /// Reads the id of a member, which is hexadecimal.
-pub fn member_id(text: &str) -> Result<u64, String> {
+pub(crate) fn member_id(text: &str) -> Result<u64, String> {
     u64::from_str_radix(text, 16).map_err(|_| format!("bad member ID arg, expecting ID in Hex: {text}"))
 }
 

@@ -5,7 +5,7 @@ use store::history::Moment;
 
 /// Reads a moment: a revision (`1234`), a time (`2026-11-21T03:00:00Z`, or with an offset), or how long ago (`-90s`,
 /// `-10m`, `-2h`).
-pub fn parse(text: &str, now_unix_ms: u64) -> Result<Moment, String> {
+pub(crate) fn parse(text: &str, now_unix_ms: u64) -> Result<Moment, String> {
     if let Ok(revision) = text.parse::<i64>()
         && revision >= 0
     {

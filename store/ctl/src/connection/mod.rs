@@ -338,7 +338,7 @@ impl ConnectionFlags {
         if self.insecure_skip_tls_verify {
             let own = own.map(|(cert, key)| tls::identity(cert.as_bytes(), key.as_bytes())).transpose();
             let config = own.and_then(tls::insecure_config);
-            return Ok((built, Some(config.map_err(Error::Failed)?)));
+            return Ok((built, Some(config.map_err(|error| Error::Failed(error.to_string()))?)));
         }
         if let Some(ca) = &self.cacert {
             let ca_pem = text(ca)?;

@@ -138,7 +138,8 @@ fn server_config(tls: &Tls, versions: &TlsVersions) -> Result<Arc<ServerConfig>,
             builder.with_client_cert_verifier(verifier)
         }
     };
-    let (chain, key) = identity(tls.cert_pem.as_bytes(), tls.key_pem.as_bytes())?;
+    let (chain, key) =
+        identity(tls.cert_pem.as_bytes(), tls.key_pem.as_bytes()).map_err(|error| error.to_string())?;
     let mut config =
         builder.with_single_cert(chain, key).map_err(|error| format!("certificate and key: {error}"))?;
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];

@@ -18,7 +18,7 @@ use crate::x509::{common_name, is_valid_at, may_have_issued};
 
 /// A verifier that accepts those of the clients that `known` accepts, who are also among `allowed`. It also accepts
 /// certificates that are `authorities` themselves, unless there is a list of revoked certificates.
-pub fn verifier(
+pub(crate) fn verifier(
     allowed: &AllowedClients,
     known: Arc<dyn ClientCertVerifier>,
     authorities: Vec<CertificateDer<'static>>,

@@ -46,7 +46,7 @@ pub struct Keys {
 
 impl Keys {
     /// Nothing is asked for yet.
-    pub fn new(issuer: &Issuer, proxy: &crate::HttpProxy) -> Result<Self, String> {
+    pub(crate) fn new(issuer: &Issuer, proxy: &crate::HttpProxy) -> Result<Self, String> {
         let trust = match issuer.certificate_authority.as_str() {
             "" => Trust::system(),
             pem => Trust::bundle(pem.as_bytes()).map_err(|why| why.to_string())?,
@@ -71,7 +71,7 @@ impl Keys {
     }
 
     /// Checks the signature, and answers what the token says.
-    pub async fn verify(&self, token: &str) -> Result<Claims, String> {
+    pub(crate) async fn verify(&self, token: &str) -> Result<Claims, String> {
         let failed = |why: &dyn std::fmt::Display| format!("oidc: verify token: {why}");
         let header = jsonwebtoken::decode_header(token).map_err(|why| failed(&why))?;
         if !ALGORITHMS.contains(&header.alg) {

@@ -171,7 +171,7 @@ impl Mapping {
     }
 
     /// The user of a token.
-    pub fn identity(&self, claims: Claims) -> Result<Identity, String> {
+    pub(crate) fn identity(&self, claims: Claims) -> Result<Identity, String> {
         let id = claims.get("jti").and_then(Value::as_str).map(|id| format!("JTI={id}"));
         let claims = Value::Object(claims);
         let mut extra = BTreeMap::new();

@@ -43,7 +43,7 @@ impl<'a> Ports<'a> {
     }
 
     /// Claims all ports of a Service at all nodes. If one is refused it gets no new ones, but keeps those that it has.
-    pub fn claim_nodes(&mut self, service: &Service) -> Result<(), String> {
+    pub(crate) fn claim_nodes(&mut self, service: &Service) -> Result<(), String> {
         let own = holder(service);
         let checks: Vec<_> =
             ports(service).map(|port| (node_claim(port), self.check_nodes(port, &own))).collect();
@@ -57,7 +57,7 @@ impl<'a> Ports<'a> {
     }
 
     /// Claims each port at each external IP by itself, and answers the first refusal.
-    pub fn claim_external_ips(&mut self, service: &Service) -> Result<(), String> {
+    pub(crate) fn claim_external_ips(&mut self, service: &Service) -> Result<(), String> {
         let texts = service.spec.iter().flat_map(|spec| spec.external_ips.iter().flatten());
         let addresses: BTreeSet<IpAddr> = texts.filter_map(|text| text.parse().ok()).collect();
         if addresses.len() * ports(service).count() > EXTERNAL_PORTS_MAX {

@@ -2,7 +2,7 @@
 
 use std::{fmt, str::FromStr};
 
-use api::status::Cause;
+use api::{Invalid, status::Cause};
 use serde::{Deserialize, Serialize};
 
 /// What the labels and the audit annotations of Pod Security begin with.
@@ -32,13 +32,13 @@ impl Level {
 }
 
 impl FromStr for Level {
-    type Err = &'static str;
+    type Err = Invalid;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let all = [Self::Privileged, Self::Baseline, Self::Restricted];
         all.into_iter()
             .find(|level| level.name() == text)
-            .ok_or("must be one of privileged, baseline, restricted")
+            .ok_or_else(|| "must be one of privileged, baseline, restricted".into())
     }
 }
 
@@ -73,7 +73,7 @@ impl fmt::Display for Version {
 }
 
 impl FromStr for Version {
-    type Err = &'static str;
+    type Err = Invalid;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         const WRONG: &str = "must be \"latest\" or \"v1.x\"";
@@ -84,12 +84,12 @@ impl FromStr for Version {
         let is_number =
             minor.bytes().all(|b| b.is_ascii_digit()) && (minor == "0" || !minor.starts_with('0'));
         let number = is_number.then(|| minor.parse().ok()).flatten();
-        number.map(Self::Minor).ok_or(WRONG)
+        number.map(Self::Minor).ok_or_else(|| WRONG.into())
     }
 }
 
 impl TryFrom<String> for Version {
-    type Error = &'static str;
+    type Error = Invalid;
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
         text.parse()
@@ -156,14 +156,15 @@ impl Policy {
             if let Some(text) = label(&key) {
                 let level = text.parse::<Level>();
                 level_given = Some(level.is_ok());
-                standard.level = level.unwrap_or_else(|why| fault(&key, text, why, &mut causes, otherwise));
+                standard.level =
+                    level.unwrap_or_else(|why| fault(&key, text, &why.0, &mut causes, otherwise));
             }
             let key = format!("{PREFIX}{mode}-version");
             if let Some(text) = label(&key) {
                 version_given = true;
                 let version = text.parse::<Version>();
                 standard.version =
-                    version.unwrap_or_else(|why| fault(&key, text, why, &mut causes, Version::Latest));
+                    version.unwrap_or_else(|why| fault(&key, text, &why.0, &mut causes, Version::Latest));
             }
             (level_given, version_given)
         };
