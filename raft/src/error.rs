@@ -69,6 +69,9 @@ pub enum Error {
     /// The membership cannot be changed in this way, or not now.
     #[error("membership: {0}")]
     Membership(String),
+    /// The membership change would leave too few members that respond.
+    #[error("membership: unhealthy cluster")]
+    Unhealthy,
     /// A command is larger than the log accepts.
     #[error("command of {size} bytes exceeds the limit of {limit} bytes")]
     TooLarge {
@@ -111,12 +114,6 @@ pub enum Error {
 }
 
 impl Error {
-    /// What [`Membership`](Self::Membership) says when a change would leave too few members that answer;
-    /// etcd's words.
-    pub const UNHEALTHY: &str = "unhealthy cluster";
-    /// What it says when a change would leave nobody who votes.
-    pub const TOO_FEW: &str = "re-configuration failed due to not enough started members";
-
     /// Whether the same command may be sent again at once, without the risk of applying it twice.
     pub fn is_retryable(&self) -> bool {
         match self {
@@ -132,6 +129,7 @@ impl Error {
             | Self::ForeignCluster { .. }
             | Self::AlreadyInitialized
             | Self::Membership(_)
+            | Self::Unhealthy
             | Self::TooLarge { .. }
             | Self::Options { .. }
             | Self::Directory { .. }

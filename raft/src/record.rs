@@ -183,4 +183,5 @@ pub(crate) enum Failure {
     Overloaded,
     NoLeader,
     NoSpace,
+    Unhealthy,
 }

@@ -102,6 +102,7 @@ fn failure(error: &Error) -> Failure {
         Error::Membership(detail) => Failure::Membership(detail.clone()),
         Error::TooLarge { size, limit } => Failure::TooLarge { size: *size as u64, limit: *limit as u64 },
         Error::Overloaded { .. } => Failure::Overloaded,
+        Error::Unhealthy => Failure::Unhealthy,
         Error::NoSpace => Failure::NoSpace,
         Error::Storage { .. }
         | Error::Damaged { .. }

@@ -382,9 +382,33 @@ impl Status {
         status
     }
 
+    /// Refuses to create an object in a namespace that is being deleted. `forbid` builds the status from the explanation.
+    pub fn namespace_terminating(namespace: &str, forbid: impl FnOnce(&str) -> Self) -> Self {
+        let mut status = forbid(&format!(
+            "unable to create new content in namespace {namespace} because it is being terminated"
+        ));
+        status.details.get_or_insert_default().causes.push(Cause {
+            kind: CauseType::NamespaceTerminating,
+            message: format!("namespace {namespace} is being terminated"),
+            field: "metadata.namespace".into(),
+        });
+        status
+    }
+
     /// Whether the reason is this one.
     pub fn is(&self, reason: Reason) -> bool {
         self.reason == Some(reason)
+    }
+
+    /// Whether the details list a cause of this type.
+    pub fn has_cause(&self, kind: CauseType) -> bool {
+        self.details.iter().flat_map(|details| &details.causes).any(|cause| cause.kind == kind)
+    }
+
+    /// Whether a webhook denied the request or could not be called. Kubernetes defines no reason or cause for this, and a webhook chooses its
+    /// own code, so only the message identifies it.
+    pub fn is_from_webhook(&self) -> bool {
+        self.message.contains("webhook")
     }
 }
 

@@ -1,6 +1,6 @@
 //! What can go wrong between a plugin and the API, said with what we were doing and to what.
 
-use api::{Reason, Status};
+use api::{Reason, Status, status::CauseType};
 
 /// A failed call of [`crate::typed::Client`].
 #[derive(Debug, thiserror::Error)]
@@ -58,7 +58,7 @@ impl Error {
     /// Nothing can be created in a namespace that is being deleted.
     pub fn is_namespace_terminating(&self) -> bool {
         self.status().is_some_and(|s| {
-            s.is(Reason::Forbidden) && s.message.contains("because it is being terminated")
+            s.has_cause(CauseType::NamespaceTerminating)
                 || s.is(Reason::NotFound) && s.details.as_ref().is_some_and(|d| d.kind == "namespaces")
         })
     }

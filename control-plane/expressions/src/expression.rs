@@ -38,6 +38,9 @@ pub enum EvaluationError {
     /// The budget that several evaluations share is used up.
     #[error("out of budget")]
     OutOfBudget,
+    /// No overload of a function or operator accepts the arguments.
+    #[error("no such overload")]
+    NoOverload,
     /// `no such key: x`, `division by zero` and so on.
     #[error("{0}")]
     Failed(String),
@@ -46,7 +49,7 @@ pub enum EvaluationError {
 impl From<Failure> for EvaluationError {
     fn from(failure: Failure) -> Self {
         match failure {
-            Failure::Overload => Self::Failed("no such overload".to_owned()),
+            Failure::Overload => Self::NoOverload,
             Failure::Said(message) => Self::Failed(message.into_string()),
             Failure::Cost => Self::CostLimit,
         }
@@ -56,6 +59,7 @@ impl From<Failure> for EvaluationError {
 impl From<EvaluationError> for Failure {
     fn from(error: EvaluationError) -> Self {
         match error {
+            EvaluationError::NoOverload => Self::Overload,
             EvaluationError::Failed(message) => Self::said(message),
             EvaluationError::CostLimit | EvaluationError::OutOfBudget => Self::Cost,
         }

@@ -150,6 +150,7 @@ fn outcome_of(request: &Request, payload: &bytes::Bytes) -> Result<Outcome, Fail
         Failure::Unknown(detail) | Failure::Storage(detail) => outcome_lost(request, detail),
         Failure::Stopped => outcome_lost(request, "the leader has stopped".into()),
         Failure::Membership(detail) => Failed::Final(Error::Membership(detail)),
+        Failure::Unhealthy => Failed::Final(Error::Unhealthy),
         Failure::NoSpace => Failed::Final(Error::NoSpace),
         Failure::TooLarge { size, limit } => {
             Failed::Final(Error::TooLarge { size: size as usize, limit: limit as usize })

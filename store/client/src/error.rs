@@ -38,7 +38,10 @@ pub enum Error {
     /// Disk space is used up; reads go on, writes are refused.
     #[error("no space: {0}")]
     NoSpace(String),
-    /// No leader, no connection or shutting down. The outcome of a write is unknown.
+    /// The member cannot serve the request now. Another member may.
+    #[error("store unavailable: {0}")]
+    Outage(Outage),
+    /// The connection failed or a limit is reached. The outcome of a write is unknown.
     #[error("store unavailable: {0}")]
     Unavailable(String),
     /// The request took too long. The outcome of a write is unknown.
@@ -49,11 +52,28 @@ pub enum Error {
     Internal(String),
 }
 
+/// Why a member cannot serve a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Outage {
+    /// It cannot reach a leader. The request had no effect.
+    #[error("the group has no leader")]
+    NoLeader,
+    /// Too many requests are waiting. The request had no effect.
+    #[error("too many requests")]
+    Busy,
+    /// It is a learner. The request had no effect.
+    #[error("rpc not supported for learner")]
+    Learner,
+    /// It is shutting down. The outcome of a write is unknown.
+    #[error("the member has stopped")]
+    Stopped,
+}
+
 impl Error {
     /// Whether the same request may succeed later without being changed.
     pub fn is_retryable(&self) -> bool {
         match self {
-            Self::Unavailable(_) | Self::Timeout(_) | Self::Slow => true,
+            Self::Outage(_) | Self::Unavailable(_) | Self::Timeout(_) | Self::Slow => true,
             Self::Compacted { .. }
             | Self::FutureRevision { .. }
             | Self::LeaseNotFound

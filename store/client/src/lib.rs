@@ -23,7 +23,7 @@ pub mod testing;
 pub mod validate;
 
 pub use denial::Denial;
-pub use error::Error;
+pub use error::{Error, Outage};
 
 /// Counter of mutating transactions; 0 means "now" in requests. The first write has revision 2, as in etcd.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

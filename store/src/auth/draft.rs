@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use store_client::{Denial, Error as Refusal};
+use store_client::{Denial, Error as Refusal, Outage};
 
 use super::change::Change;
 use super::record;
@@ -265,7 +265,7 @@ impl Draft {
         }
         self.state.users.get(user).filter(|user| user.password.is_some()).ok_or(Denial::Failed)?;
         if self.state.tokens.len() >= TOKENS_MAX {
-            return Err(Refusal::Unavailable(password::TOO_MANY.to_owned()));
+            return Err(Refusal::Outage(Outage::Busy));
         }
         let token = Token { user: user.to_owned(), issued: at.index, renewed: at.index };
         self.put_token(id, token);

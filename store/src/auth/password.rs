@@ -29,7 +29,7 @@ use aws_lc_rs::pbkdf2;
 use bytes::Bytes;
 use raft::Work;
 use rand::RngCore;
-use store_client::Error;
+use store_client::{Error, Outage};
 use tokio::sync::Semaphore;
 
 use crate::limits::{PASSWORD_STEPS_AT_COST_10, PASSWORDS_WAITING_MAX};
@@ -207,9 +207,9 @@ impl Hasher {
         let before = self.waiting.fetch_add(1, Ordering::Relaxed);
         let _waiting = Waiting(self.waiting.clone());
         if before >= PASSWORDS_WAITING_MAX {
-            return Err(Error::Unavailable(TOO_MANY.to_owned()));
+            return Err(Error::Outage(Outage::Busy));
         }
-        let stopped = || Error::Unavailable("the member has stopped".to_owned());
+        let stopped = || Error::Outage(Outage::Stopped);
         let turn = self.turns.clone().acquire_owned().await.map_err(|_| stopped())?;
         // The turn ends with the work, even if the caller has gone.
         let work = move || {
@@ -219,9 +219,6 @@ impl Hasher {
         self.work.run(work).await.map_err(|_| stopped())
     }
 }
-
-/// What etcd says when too many requests wait.
-pub const TOO_MANY: &str = "too many requests";
 
 #[cfg(test)]
 mod tests {
@@ -286,7 +283,7 @@ mod tests {
         }
         assert!(!hasher.compare(None, String::new()).await.unwrap(), "nobody knows this one");
         let refused = hasher.compare(Some(known), String::new()).await;
-        assert!(matches!(refused, Err(Error::Unavailable(text)) if text == TOO_MANY));
+        assert!(matches!(refused, Err(Error::Outage(Outage::Busy))));
         waiting.iter().for_each(tokio::task::JoinHandle::abort);
         while hasher.waiting.load(Ordering::Relaxed) > 0 {
             tokio::task::yield_now().await;

@@ -3,7 +3,9 @@
 
 use bincode::{BorrowDecode, Encode};
 use bytes::Bytes;
-use store_client::{Denial, Error as Refusal, KeyValue, LeaseId, OpResult, RangeResult, Revision, TxnResult};
+use store_client::{
+    Denial, Error as Refusal, KeyValue, LeaseId, OpResult, Outage, RangeResult, Revision, TxnResult,
+};
 
 use crate::codec::{self, Nested, Nesting};
 
@@ -63,6 +65,7 @@ enum RefusalRecord<'a> {
     /// Index in [`Denial::ALL`].
     Denied(u8),
     Unavailable(&'a str),
+    Busy,
 }
 
 #[derive(Encode, BorrowDecode)]
@@ -109,6 +112,11 @@ fn refusal_record(refusal: &Refusal) -> RefusalRecord<'_> {
         Refusal::NoSpace(text) | Refusal::Timeout(text) | Refusal::Internal(text) => {
             RefusalRecord::Internal(text)
         }
+        Refusal::Outage(Outage::Busy) => RefusalRecord::Busy,
+        // Applying a command causes none of these.
+        Refusal::Outage(Outage::NoLeader | Outage::Learner | Outage::Stopped) => {
+            RefusalRecord::Internal("outage")
+        }
         Refusal::Slow => RefusalRecord::Internal("slow"),
     }
 }
@@ -126,6 +134,7 @@ fn refusal(record: &RefusalRecord<'_>) -> Result<Refusal, codec::Error> {
             Some(denial) => Refusal::Denied(*denial),
             None => return Err(codec::Error::Malformed(format!("denial {place}"))),
         },
+        RefusalRecord::Busy => Refusal::Outage(Outage::Busy),
         RefusalRecord::Unavailable(text) => Refusal::Unavailable((*text).to_owned()),
     })
 }

@@ -6,13 +6,13 @@
 
 use std::sync::Arc;
 
-use store_client::{Denial, Error, KeyRange};
+use store_client::{Denial, Error, KeyRange, Outage};
 
 use super::Handle;
 use super::auth_retry::{retry_if_auth_changes, wait_for_change};
 use crate::auth::authorization::Access;
 use crate::auth::jwt::Signer;
-use crate::auth::password::{Hashed, Hasher, TOO_MANY};
+use crate::auth::password::{Hashed, Hasher};
 use crate::auth::{Caller, Change, Credentials, Identity, token};
 use crate::limits::{AUTH_ATTEMPTS, NAME_BYTES_MAX};
 use crate::machine::command::Command;
@@ -121,7 +121,7 @@ impl<'a> Auth<'a> {
                 Err(error) => return Err(error),
             }
         }
-        Err(Error::Unavailable(TOO_MANY.to_owned()))
+        Err(Error::Outage(Outage::Busy))
     }
 
     /// Hashes a password. This is slow on purpose, so only root may ask for it.

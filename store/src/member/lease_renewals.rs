@@ -4,12 +4,11 @@
 //! about as many log entries as one client.
 
 use async_recursion::async_recursion as boxed;
-use store_client::{Error, LeaseId};
+use store_client::{Error, LeaseId, Outage};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
 use super::Handle;
-use crate::auth::password::TOO_MANY;
 use crate::limits::{LEASE_RENEWALS_PER_COMMAND_MAX, LEASE_RENEWALS_WAITING_MAX};
 use crate::machine::{command::Command, response::Response};
 
@@ -33,10 +32,10 @@ impl Sender {
     pub async fn renew(&self, id: LeaseId) -> Answer {
         let (answer, answered) = oneshot::channel();
         self.0.try_send((id, answer)).map_err(|error| match error {
-            mpsc::error::TrySendError::Full(_) => Error::Unavailable(TOO_MANY.to_owned()),
-            mpsc::error::TrySendError::Closed(_) => stopped(),
+            mpsc::error::TrySendError::Full(_) => Error::Outage(Outage::Busy),
+            mpsc::error::TrySendError::Closed(_) => Error::Outage(Outage::Stopped),
         })?;
-        answered.await.unwrap_or_else(|_| Err(stopped()))
+        answered.await.unwrap_or(Err(Error::Outage(Outage::Stopped)))
     }
 }
 
@@ -80,8 +79,4 @@ fn answer_for(answer: &Result<Response, Error>, ids: &[LeaseId], id: LeaseId) ->
         Ok(other) => Err(Error::Internal(format!("renewals were answered with {other:?}"))),
         Err(error) => Err(error.clone()),
     }
-}
-
-fn stopped() -> Error {
-    Error::Unavailable("the member has stopped".to_owned())
 }

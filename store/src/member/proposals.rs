@@ -3,12 +3,11 @@
 
 use std::pin::pin;
 
-use store_client::{Error, Revision};
+use store_client::{Error, Outage, Revision};
 
 use super::Handle;
 use super::auth_retry::retry_if_auth_changes;
 use crate::auth::Caller;
-use crate::auth::password::TOO_MANY;
 use crate::limits::RECORD_BYTES_MAX;
 use crate::machine::{command::Command, response::Response};
 use crate::metrics::request_context::{Stage, timed};
@@ -81,12 +80,12 @@ pub(crate) fn raft_error(error: raft::Error) -> Error {
     match error {
         raft::Error::Unknown { .. } | raft::Error::ReadNotConfirmed { .. } => Error::Timeout(text),
         // To a client it is the same whether the leader is not known or not reached.
-        raft::Error::NotSent { .. } => Error::Unavailable(raft::Error::NoLeader.to_string()),
-        raft::Error::Overloaded { .. } => Error::Unavailable(TOO_MANY.to_owned()),
-        raft::Error::NoLeader | raft::Error::Stopped => Error::Unavailable(text),
+        raft::Error::NotSent { .. } | raft::Error::NoLeader => Error::Outage(Outage::NoLeader),
+        raft::Error::Overloaded { .. } => Error::Outage(Outage::Busy),
+        raft::Error::Stopped => Error::Outage(Outage::Stopped),
         raft::Error::NoSpace => Error::NoSpace(text),
         raft::Error::TooLarge { .. } => Error::TooLarge(text),
-        raft::Error::Membership(_) => Error::Invalid(text),
+        raft::Error::Membership(_) | raft::Error::Unhealthy => Error::Invalid(text),
         raft::Error::Storage { .. }
         | raft::Error::Damaged { .. }
         | raft::Error::ForeignCluster { .. }

@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 use std::pin::pin;
 
 use raft::Work;
-use store_client::Error;
+use store_client::{Error, Outage};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
@@ -59,9 +59,7 @@ impl Handle {
     /// Waits for a read that runs on another thread.
     pub(crate) async fn read_result<T>(&self, reading: JoinHandle<Result<T, Failure>>) -> Result<T, Error> {
         let result = timed(Stage::Read, reading).await;
-        result
-            .map_err(|_| Error::Unavailable("the member has stopped".to_owned()))?
-            .map_err(|failure| self.read_error(failure))
+        result.map_err(|_| Error::Outage(Outage::Stopped))?.map_err(|failure| self.read_error(failure))
     }
 
     /// What to tell a client whose read failed. If the state could not be read, this member stops.

@@ -2,10 +2,9 @@
 //! them.
 
 use store_client::remote::{NEWEST_REVISION, OLDEST_REVISION};
-use store_client::{Denial, Error, Revision, validate};
+use store_client::{Denial, Error, Outage, Revision, validate};
 use tonic::{Code, Status};
 
-use crate::auth::password::TOO_MANY;
 use crate::history;
 use crate::member::{LEADER_CHANGED, LEADER_LOST, MembershipError, raft_error};
 
@@ -36,13 +35,10 @@ pub fn status(error: Error) -> Status {
             Status::unavailable(format!("etcdserver: {text}"))
         }
         Error::Timeout(_) => Status::unavailable("etcdserver: request timed out"),
-        Error::Unavailable(text) if text == raft::Error::NoLeader.to_string() => no_leader(),
-        Error::Unavailable(text) if text == TOO_MANY => {
-            Status::resource_exhausted(format!("etcdserver: {text}"))
-        }
-        Error::Unavailable(text) if text == raft::Error::Stopped.to_string() => {
-            Status::unavailable("etcdserver: server stopped")
-        }
+        Error::Outage(Outage::NoLeader) => no_leader(),
+        Error::Outage(Outage::Busy) => Status::resource_exhausted("etcdserver: too many requests"),
+        Error::Outage(Outage::Learner) => learner(),
+        Error::Outage(Outage::Stopped) => Status::unavailable("etcdserver: server stopped"),
         Error::Unavailable(text) => Status::unavailable(format!("etcdserver: {text}")),
         Error::Slow => Status::resource_exhausted("etcdserver: the watcher fell behind"),
         Error::Internal(text) => Status::internal(format!("etcdserver: {text}")),
@@ -155,9 +151,7 @@ pub fn membership(error: MembershipError) -> Status {
     let text = error.to_string();
     match error {
         MembershipError::Store(error) => status(error),
-        MembershipError::Raft(raft::Error::Membership(text)) if text == raft::Error::UNHEALTHY => {
-            Status::unavailable(format!("etcdserver: {text}"))
-        }
+        MembershipError::Raft(raft::Error::Unhealthy) => Status::unavailable("etcdserver: unhealthy cluster"),
         MembershipError::Raft(raft::Error::Membership(text)) => {
             Status::failed_precondition(format!("etcdserver: {text}"))
         }
@@ -217,18 +211,14 @@ mod tests {
                 Code::ResourceExhausted,
                 "etcdserver: mvcc: database space exceeded",
             ),
-            (
-                Error::Unavailable(raft::Error::NoLeader.to_string()),
-                Code::Unavailable,
-                "etcdserver: no leader",
-            ),
+            (Error::Outage(Outage::NoLeader), Code::Unavailable, "etcdserver: no leader"),
             (Error::Timeout("x".into()), Code::Unavailable, "etcdserver: request timed out"),
             (
                 Error::Timeout(LEADER_CHANGED.into()),
                 Code::Unavailable,
                 "etcdserver: request timed out, possibly due to previous leader failure",
             ),
-            (Error::Unavailable(TOO_MANY.into()), Code::ResourceExhausted, "etcdserver: too many requests"),
+            (Error::Outage(Outage::Busy), Code::ResourceExhausted, "etcdserver: too many requests"),
             (Denial::UserEmpty.into(), Code::InvalidArgument, "etcdserver: user name is empty"),
             (Denial::PermissionDenied.into(), Code::PermissionDenied, "etcdserver: permission denied"),
             (Denial::InvalidToken.into(), Code::Unauthenticated, "etcdserver: invalid auth token"),

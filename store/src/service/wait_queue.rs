@@ -11,8 +11,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::StreamExt;
 use store_client::{
-    ChangeKind, Compare, Error, KeyRange, KeyValue, Kv, LeaseId, Op, OpResult, Order, Range, Revision,
-    Target, Txn, Watch, WatchMessage,
+    ChangeKind, Compare, Error, KeyRange, KeyValue, Kv, LeaseId, Op, OpResult, Order, Outage, Range,
+    Revision, Target, Txn, Watch, WatchMessage,
 };
 use tokio::sync::oneshot;
 use tonic::Status;
@@ -68,7 +68,7 @@ impl QueueKey {
             // If nobody receives it, the guard is dropped here.
             drop(tell.send(put));
         });
-        let stopped = |_| Error::Unavailable("the member has stopped".to_owned());
+        let stopped = |_| Error::Outage(Outage::Stopped);
         told.await.map_err(stopped)?
     }
 

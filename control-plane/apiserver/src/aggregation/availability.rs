@@ -19,7 +19,7 @@ use super::{
 use crate::{
     authn::Identity,
     limits,
-    webhook::{Endpoints, ServiceResolver as _},
+    webhook::{Endpoints, ResolveError, ServiceResolver as _},
 };
 
 fn caller() -> Caller {
@@ -208,30 +208,33 @@ async fn ask(
 ) -> Result<Value, (&'static str, String)> {
     let service = &backend.service;
     let failed = |why: String| {
-        let place = format!("service/{} in {:?}", service.name, service.namespace);
-        if why.starts_with("service ") && why.ends_with("not found") {
-            ("ServiceNotFound", format!("{place} is not present"))
-        } else if why.starts_with("no service port") {
-            ("ServicePortError", format!("{place} is not listening on port {}", service.port))
-        } else if why.starts_with("no endpoints") {
-            ("MissingEndpoints", format!("endpointslices for {place} have no addresses"))
-        } else {
-            let url = format!("https://{}.{}.svc:{}{path}", service.name, service.namespace, service.port);
-            ("FailedDiscoveryCheck", format!("failing or missing response from {url}: {why}"))
+        let url = format!("https://{}.{}.svc:{}{path}", service.name, service.namespace, service.port);
+        ("FailedDiscoveryCheck", format!("failing or missing response from {url}: {why}"))
+    };
+    let place = format!("service/{} in {:?}", service.name, service.namespace);
+    let unresolved = |why| match why {
+        ResolveError::NotFound(_) => ("ServiceNotFound", format!("{place} is not present")),
+        ResolveError::NoPort { port, .. } => {
+            ("ServicePortError", format!("{place} is not listening on port {port}"))
         }
+        ResolveError::NoEndpoints(_) => {
+            ("MissingEndpoints", format!("endpointslices for {place} have no addresses"))
+        }
+        ResolveError::Read(_) | ResolveError::Decode(_) => failed(why.to_string()),
     };
     let who = own_identity();
     let work = async {
         // A connection that is still open does not tell that the Service is gone.
-        Endpoints::new(aggregator.registry.downgrade()).resolve(service).await?;
-        let (code, body) = proxy::read(aggregator, &who, backend, path, limits::DISCOVERY_BYTES_MAX).await?;
+        Endpoints::new(aggregator.registry.downgrade()).resolve(service).await.map_err(unresolved)?;
+        let response = proxy::read(aggregator, &who, backend, path, limits::DISCOVERY_BYTES_MAX).await;
+        let (code, body) = response.map_err(failed)?;
         if !code.is_success() {
-            return Err(format!("bad status: {}", code.as_u16()));
+            return Err(failed(format!("bad status: {}", code.as_u16())));
         }
-        serde_json::from_slice(&body).map_err(|why| why.to_string())
+        serde_json::from_slice(&body).map_err(|why| failed(why.to_string()))
     };
     match tokio::time::timeout(limits::AVAILABILITY_TIMEOUT, work).await {
-        Ok(answer) => answer.map_err(failed),
+        Ok(answer) => answer,
         Err(_) => Err(failed("context deadline exceeded".into())),
     }
 }

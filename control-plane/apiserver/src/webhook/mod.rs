@@ -26,7 +26,7 @@ use registry::outbound::{CallError, Webhooks};
 use serde_json::Value;
 
 pub use destination::Service;
-pub use service::{Endpoints, ServiceResolver};
+pub use service::{Endpoints, ResolveError, ServiceResolver};
 
 use self::{clients::Clients, destination::Destination};
 use crate::{dialer::Dialer, limits, reply::JSON};

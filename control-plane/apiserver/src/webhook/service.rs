@@ -5,7 +5,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use api::{
-    GroupVersionResource, Reason,
+    GroupVersionResource, Reason, Status,
     objects::{Scope, Target},
 };
 use async_trait::async_trait;
@@ -15,11 +15,26 @@ use serde_json::Value;
 use super::destination::Service;
 use crate::dialer::{self, Placement};
 
+/// Why a Service has no address.
+#[derive(Debug, thiserror::Error)]
+pub enum ResolveError {
+    #[error("service {0:?} not found")]
+    NotFound(String),
+    #[error("no service port {port} found for service {name:?}")]
+    NoPort { name: String, port: u16 },
+    #[error("no endpoints available for service {0:?}")]
+    NoEndpoints(String),
+    #[error(transparent)]
+    Read(#[from] Status),
+    #[error(transparent)]
+    Decode(#[from] serde_json::Error),
+}
+
 /// Finds an address for a service.
 #[async_trait]
 pub trait ServiceResolver: Send + Sync {
     /// One that can be connected to now, or why there is none.
-    async fn resolve(&self, service: &Service) -> Result<dialer::Target, String>;
+    async fn resolve(&self, service: &Service) -> Result<dialer::Target, ResolveError>;
 }
 
 /// Takes the endpoints of services that are ready, one after the other. They can be reached from every server, which the addresses of services cannot.
@@ -38,15 +53,15 @@ impl Endpoints {
 
 #[async_trait]
 impl ServiceResolver for Endpoints {
-    async fn resolve(&self, service: &Service) -> Result<dialer::Target, String> {
-        let registry = self.registry.upgrade().ok_or("the server stops")?;
+    async fn resolve(&self, service: &Service) -> Result<dialer::Target, ResolveError> {
+        let registry = self.registry.upgrade().ok_or_else(|| Status::unavailable("the server stops"))?;
         let Service { namespace, name, .. } = service;
         let target = Target::new(GroupVersionResource::new("", "v1", "services"), namespace, name);
         let found = registry.get(&target, "0").await.map_err(|why| match why.is(Reason::NotFound) {
-            true => format!("service {name:?} not found"),
-            false => why.message,
+            true => ResolveError::NotFound(name.clone()),
+            false => why.into(),
         })?;
-        let found: Value = serde_json::from_slice(&found).map_err(|why| why.to_string())?;
+        let found: Value = serde_json::from_slice(&found)?;
         let slices = Scope {
             resource: GroupVersionResource::new("discovery.k8s.io", "v1", "endpointslices"),
             namespace: namespace.clone(),
@@ -56,18 +71,21 @@ impl ServiceResolver for Endpoints {
             resource_version: "0".into(),
             ..ListOptions::default()
         };
-        let slices = registry.list(&slices, &options).await.map_err(|why| why.message)?;
+        let slices = registry.list(&slices, &options).await?;
         let slices: Result<Vec<Value>, _> =
             slices.items.iter().map(|slice| serde_json::from_slice(&slice.json.bytes())).collect();
-        let slices = slices.map_err(|why| why.to_string())?;
-        let mut ready = addresses(service, &found, &slices)?;
+        let mut ready = addresses(service, &found, &slices?)?;
         let turn = self.turn.fetch_add(1, Ordering::Relaxed) % ready.len();
         Ok(ready.swap_remove(turn))
     }
 }
 
 /// Every address that answers for a port of a service: at least one.
-fn addresses(wanted: &Service, service: &Value, slices: &[Value]) -> Result<Vec<dialer::Target>, String> {
+fn addresses(
+    wanted: &Service,
+    service: &Value,
+    slices: &[Value],
+) -> Result<Vec<dialer::Target>, ResolveError> {
     let Service { namespace, name, port } = wanted;
     let text = |value: &Value, pointer: &str| -> String {
         value.pointer(pointer).and_then(Value::as_str).unwrap_or_default().to_owned()
@@ -86,7 +104,7 @@ fn addresses(wanted: &Service, service: &Value, slices: &[Value]) -> Result<Vec<
         |value: &Value| value.get("port").and_then(Value::as_u64).and_then(|n| u16::try_from(n).ok());
     let ports = list(service, "/spec/ports");
     let known = ports.iter().find(|candidate| number(candidate) == Some(*port));
-    let known = known.ok_or_else(|| format!("no service port {port} found for service {name:?}"))?;
+    let known = known.ok_or_else(|| ResolveError::NoPort { name: name.clone(), port: *port })?;
     let port_name = text(known, "/name");
     let mut ready = Vec::new();
     for slice in slices {
@@ -101,7 +119,7 @@ fn addresses(wanted: &Service, service: &Value, slices: &[Value]) -> Result<Vec<
             }
         }
     }
-    if ready.is_empty() { Err(format!("no endpoints available for service {name:?}")) } else { Ok(ready) }
+    if ready.is_empty() { Err(ResolveError::NoEndpoints(name.clone())) } else { Ok(ready) }
 }
 
 #[cfg(test)]
@@ -119,7 +137,7 @@ mod tests {
             {"addresses": ["10.0.0.3"], "nodeName": "n", "targetRef": {"namespace": "other", "name": "p"}}]});
         let ask = |service: &Value, port: u16| {
             let wanted = Service { namespace: "d".into(), name: "s".into(), port };
-            addresses(&wanted, service, std::slice::from_ref(&slice))
+            addresses(&wanted, service, std::slice::from_ref(&slice)).map_err(|why| why.to_string())
         };
         let at = |host: &str, port, placement| dialer::Target { host: host.into(), port, placement };
         let in_own_namespace = Some(Placement { node: "n".into(), pod: Some("d/p".into()) });

@@ -94,10 +94,9 @@ impl State {
         }
         let Ok(found) = self.get(&Target::new(namespaces, "", namespace)) else { return Ok(()) };
         if !namespace.is_empty() && meta::is_terminating(found) {
-            let why = format!(
-                "unable to create new content in namespace {namespace} because it is being terminated"
-            );
-            return Err(Status::forbidden(&target.scope.resource.group_resource(), &target.name, &why));
+            let forbid =
+                |why: &str| Status::forbidden(&target.scope.resource.group_resource(), &target.name, why);
+            return Err(Status::namespace_terminating(namespace, forbid));
         }
         Ok(())
     }

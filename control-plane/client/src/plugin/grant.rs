@@ -268,5 +268,5 @@ async fn review(objects: &dyn Objects, namespace: &str) -> Result<Vec<Rule>, Sta
 
 /// Whether the API has answered and said no.
 fn is_refusal(status: &Status) -> bool {
-    (400..429).contains(&status.code) || status.message.contains("webhook")
+    (400..429).contains(&status.code) || status.is_from_webhook()
 }

@@ -117,7 +117,7 @@ impl Run<'_> {
             Ok(_) => self.broken(node, rule, values, &bindings),
             Err(error) => {
                 let rule = rule.shown();
-                self.stopped = !matches!(error, EvaluationError::Failed(_));
+                self.stopped = !matches!(error, EvaluationError::NoOverload | EvaluationError::Failed(_));
                 self.outcome.causes.push(invalid(&match error {
                     EvaluationError::OutOfBudget => {
                         "validation failed due to running out of cost budget, no further validation rules will be run"
@@ -126,8 +126,8 @@ impl Run<'_> {
                     EvaluationError::CostLimit => format!(
                         "'{error}': no further validation rules will be run due to call cost exceeds limit for rule: {rule}"
                     ),
-                    EvaluationError::Failed(what) if what.starts_with("no such overload") => format!(
-                        "'{what}': call arguments did not match a supported operator, function or macro signature for \
+                    EvaluationError::NoOverload => format!(
+                        "'{error}': call arguments did not match a supported operator, function or macro signature for \
                          rule: {rule}"
                     ),
                     EvaluationError::Failed(what) => format!("{what} evaluating rule: {rule}"),
@@ -181,7 +181,7 @@ impl Run<'_> {
                     !message.is_empty() && message.len() <= MESSAGE_BYTES_MAX && !message.contains('\n');
                 Ok(usable.then(|| message.to_owned()))
             }
-            Err(EvaluationError::Failed(_)) => Ok(None),
+            Err(EvaluationError::NoOverload | EvaluationError::Failed(_)) => Ok(None),
             Err(EvaluationError::OutOfBudget) => {
                 Err("messageExpression evaluation failed due to running out of cost \
                                                       budget, no further validation rules will be run"

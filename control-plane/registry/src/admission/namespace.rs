@@ -1,9 +1,6 @@
 //! NamespaceLifecycle: nothing is created in a namespace that is missing or going.
 
-use api::{
-    Reason, Status,
-    status::{Cause, CauseType},
-};
+use api::Status;
 
 use super::{Operation, Request};
 use crate::strategy::namespace::is_immortal;
@@ -21,25 +18,9 @@ pub(super) async fn exists(request: &Request<'_>) -> Result<(), Status> {
         return Err(Status::not_found(&namespaces, request.namespace()));
     };
     if found.fields.get("status.phase") == Some("Terminating") {
-        return Err(terminating(request));
+        return Err(Status::namespace_terminating(request.namespace(), |why| request.forbid(why)));
     }
     Ok(())
-}
-
-fn terminating(request: &Request<'_>) -> Status {
-    let namespace = request.namespace();
-    let why = format!("unable to create new content in namespace {namespace} because it is being terminated");
-    let mut status = request.forbid(&why);
-    debug_assert!(status.is(Reason::Forbidden));
-    if let Some(details) = &mut status.details {
-        let message = format!("namespace {namespace} is being terminated");
-        details.causes.push(Cause {
-            kind: CauseType::NamespaceTerminating,
-            message,
-            field: "metadata.namespace".into(),
-        });
-    }
-    status
 }
 
 /// Refuses to delete the namespaces that a cluster cannot be without.

@@ -68,7 +68,7 @@ async fn reconcile_rbac(registry: &Registry, wanted: Value) -> Result<(), Status
 /// What a policy or webhook of an existing cluster refuses must not keep its servers from starting. The next start tries again.
 fn unless_refused(name: &str, written: Result<(), Status>) -> Result<(), Status> {
     match written {
-        Err(why) if matches!(why.code, 400 | 403 | 422) || why.message.contains("webhook") => {
+        Err(why) if matches!(why.code, 400 | 403 | 422) || why.is_from_webhook() => {
             tracing::warn!(name, %why, "a bootstrap object was refused");
             Ok(())
         }

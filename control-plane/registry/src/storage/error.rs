@@ -16,6 +16,7 @@ pub(crate) fn status(error: &Error) -> Status {
         }
         Error::Slow => Status::expired("the watch fell behind and was cut off"),
         Error::NoSpace(why) => Status::unavailable(format!("the store is out of space: {why}")),
+        Error::Outage(why) => Status::unavailable(format!("the store is unavailable: {why}")),
         Error::Unavailable(why) => Status::unavailable(format!("the store is unavailable: {why}")),
         Error::Timeout(why) => Status::timeout(format!("the store did not answer in time: {why}")),
         Error::LeaseNotFound

@@ -83,7 +83,9 @@ impl Membership {
 
     pub(super) async fn remove(&self, id: MemberId) -> Result<Outcome, Refusal> {
         if self.voters() == [id.0] {
-            return Err(Error::Membership(Error::TOO_FEW.to_owned()).into());
+            // The message is etcd's.
+            let detail = "re-configuration failed due to not enough started members";
+            return Err(Error::Membership(detail.to_owned()).into());
         }
         if id == self.consensus.id
             && let Some(successor) = self.leadership.successor()
@@ -146,7 +148,7 @@ impl Membership {
         // A leader that was just elected has not heard of everybody yet.
         match tokio::time::timeout(self.consensus.silence_max, self.consensus.reached(dispensable)).await {
             Ok(reached) => Ok(reached?),
-            Err(_) => Err(Error::Membership(Error::UNHEALTHY.to_owned()).into()),
+            Err(_) => Err(Error::Unhealthy.into()),
         }
     }
 

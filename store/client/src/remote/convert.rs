@@ -6,8 +6,8 @@ use tonic::{Code, Status};
 
 use super::{NEWEST_REVISION, OLDEST_REVISION};
 use crate::{
-    Change, ChangeKind, Compare, Denial, Error, KeyRange, KeyValue, LeaseId, Op, OpResult, Order, Range,
-    RangeResult, Revision, Target, Txn, TxnResult,
+    Change, ChangeKind, Compare, Denial, Error, KeyRange, KeyValue, LeaseId, Op, OpResult, Order, Outage,
+    Range, RangeResult, Revision, Target, Txn, TxnResult,
 };
 
 /// First key and end of a range as etcd writes them.
@@ -170,12 +170,7 @@ pub(super) fn change(event: mvccpb::Event) -> Change {
 /// Whether a failed request certainly had no effect: it never reached a member, or the member had nobody to ask.
 pub(super) fn was_not_received(status: &Status) -> bool {
     // Another one answers what a learner or a busy member refuses.
-    const REFUSALS: [&str; 3] = [
-        "etcdserver: no leader",
-        "etcdserver: rpc not supported for learner",
-        "etcdserver: too many requests",
-    ];
-    if REFUSALS.contains(&status.message()) {
+    if matches!(error(status), Error::Outage(Outage::NoLeader | Outage::Learner | Outage::Busy)) {
         return true;
     }
     let mut cause = std::error::Error::source(status);
@@ -194,7 +189,7 @@ pub(super) fn was_cut_off(status: &Status) -> bool {
         || status.code() == Code::Unknown && std::error::Error::source(status).is_some()
 }
 
-/// What a status means.
+/// Translates a status. The etcd protocol identifies errors by their text.
 pub(super) fn error(status: &Status) -> Error {
     let text = status.message().strip_prefix("etcdserver: ").unwrap_or(status.message());
     let told = |name| {
@@ -214,8 +209,10 @@ pub(super) fn error(status: &Status) -> Error {
         (_, "requested lease not found") => Error::LeaseNotFound,
         (_, "lease already exists") => Error::LeaseExists,
         (_, "mvcc: database space exceeded") => Error::NoSpace(text.to_owned()),
-        // Another member answers.
-        (_, "rpc not supported for learner") => Error::Unavailable(text.to_owned()),
+        (_, "no leader") => Error::Outage(Outage::NoLeader),
+        (_, "too many requests") => Error::Outage(Outage::Busy),
+        (_, "rpc not supported for learner") => Error::Outage(Outage::Learner),
+        (_, "server stopped") => Error::Outage(Outage::Stopped),
         (_, "request is too large") => Error::TooLarge(text.to_owned()),
         (Code::DeadlineExceeded | Code::Cancelled, _) => Error::Timeout(text.to_owned()),
         // Possibly with a reason.
@@ -224,7 +221,6 @@ pub(super) fn error(status: &Status) -> Error {
             Error::Invalid(text.to_owned())
         }
         _ if was_cut_off(status) => Error::Unavailable(text.to_owned()),
-        (_, "too many requests") => Error::Unavailable(text.to_owned()),
         (Code::ResourceExhausted, _) => Error::TooLarge(text.to_owned()),
         (code, _) => Error::Internal(format!("{code:?}: {text}")),
     }

@@ -67,7 +67,7 @@ impl<'a> Scene<'a> {
                 Err(why) => Err(EvaluationError::Failed(why.clone())),
             };
             let failed = |why| match why {
-                EvaluationError::Failed(why) => {
+                EvaluationError::NoOverload | EvaluationError::Failed(_) => {
                     EvaluationError::Failed(format!("composited variable {name:?} fails to evaluate: {why}"))
                 }
                 other => other,
