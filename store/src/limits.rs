@@ -221,9 +221,6 @@ pub const WRITE_BUFFER_BYTES_MORE: usize = 1 << 10;
 /// Bytes with which an empty write buffer begins.
 pub const WRITE_BUFFER_BYTES_FIRST: usize = 4 << 10;
 
-/// Responses of one watch stream that wait for the client to read.
-pub const WATCH_RESPONSES_IN_FLIGHT: usize = 16;
-
 /// Bytes of events in one response to a client that asked for fragments; etcd's value (1.5 MiB and framing).
 pub const WATCH_RESPONSE_BYTES: usize = 2 << 20;
 

@@ -24,6 +24,7 @@ pub mod openapi;
 pub mod patch;
 pub mod pattern;
 pub mod pem;
+pub mod percent;
 pub mod pointer;
 pub mod protobuf;
 pub mod quantity;

@@ -27,6 +27,11 @@ impl Pointer for Value {
     }
 }
 
+/// The string at a pointer, or an empty one.
+pub fn text<'a>(value: &'a Value, pointer: &str) -> &'a str {
+    value.at(pointer).and_then(Value::as_str).unwrap_or_default()
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;

@@ -8,6 +8,7 @@ use serde_json::Value;
 use crate::{
     Invalid,
     names::{is_label_value, is_qualified_name},
+    pointer::text,
 };
 
 /// Longest selector text that is accepted, in bytes: a selector is matched against every object of a list.
@@ -158,6 +159,30 @@ impl LabelSelector {
     pub fn matches_value(&self, labels: &Value) -> bool {
         self.matches_with(|key| labels.get(key).and_then(Value::as_str))
     }
+}
+
+/// The text form, as in `kubectl -l`, of a structured selector (`matchLabels`, `matchExpressions`).
+pub fn selector_text(selector: &impl serde::Serialize) -> String {
+    terms(&serde_json::to_value(selector).unwrap_or_default()).join(",")
+}
+
+/// The requirements of a structured selector in text form, without validation. Sets of values are sorted, as upstream.
+pub fn terms(selector: &Value) -> Vec<String> {
+    let labels = selector["matchLabels"].as_object().into_iter().flatten();
+    let labels = labels.map(|(key, value)| format!("{key}={}", text(value, "")));
+    let expressions = selector["matchExpressions"].as_array().into_iter().flatten().map(|term| {
+        let mut values: Vec<_> =
+            term["values"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
+        values.sort_unstable();
+        let (key, values) = (text(term, "/key"), values.join(","));
+        match text(term, "/operator") {
+            "In" => format!("{key} in ({values})"),
+            "NotIn" => format!("{key} notin ({values})"),
+            "DoesNotExist" => format!("!{key}"),
+            _ => key.to_owned(),
+        }
+    });
+    labels.chain(expressions).collect()
 }
 
 fn checked_operator(name: &str, values: &[String]) -> Result<Operator, Invalid> {
@@ -461,5 +486,13 @@ mod tests {
         assert!(selector.matches_with(get));
         assert_eq!(selector.required("metadata.name"), Some("a,b"));
         assert_eq!(selector.required("status.phase"), None);
+    }
+
+    #[test]
+    fn the_text_form_has_every_requirement() {
+        let selector = json!({"matchLabels": {"a": "1"}, "matchExpressions": [
+            {"key": "b", "operator": "In", "values": ["1", "2"]}, {"key": "c", "operator": "NotIn", "values": ["3"]},
+            {"key": "d", "operator": "Exists"}, {"key": "e", "operator": "DoesNotExist"}]});
+        assert_eq!(selector_text(&selector), "a=1,b in (1,2),c notin (3),d,!e");
     }
 }

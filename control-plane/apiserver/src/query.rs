@@ -1,5 +1,7 @@
 //! The query of a URL, decoded once.
 
+pub use api::percent::encode;
+
 /// Decoded key-value pairs in their order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Query(Vec<(String, String)>);
@@ -73,19 +75,6 @@ fn hex_pair(high: Option<&u8>, low: Option<&u8>) -> Option<u8> {
     let digit = |b: &u8| char::from(*b).to_digit(16);
     let value = digit(high?)? * 16 + digit(low?)?;
     u8::try_from(value).ok()
-}
-
-/// Encodes everything but unreserved characters (RFC 3986).
-pub fn encode(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-            out.push(char::from(byte));
-        } else {
-            out.push_str(&format!("%{byte:02X}"));
-        }
-    }
-    out
 }
 
 #[cfg(test)]

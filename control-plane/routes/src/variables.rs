@@ -40,7 +40,9 @@ impl<'a> Variables<'a> {
             };
             text.push_str(before);
             // Headers may hold what no URL does, such as blanks.
-            text.push_str(&escaped(&value, |byte| byte.is_ascii_graphic() && !b"\"#<>`".contains(&byte)));
+            text.push_str(&api::percent::encode_except(&value, |byte| {
+                byte.is_ascii_graphic() && !b"\"#<>`".contains(&byte)
+            }));
             if text.len() > limits::URL_BYTES_MAX {
                 return None;
             }
@@ -61,9 +63,7 @@ impl<'a> Variables<'a> {
             "remote_addr" => self.client.to_string().into(),
             "request_method" => self.method.as_str().into(),
             "request_uri" => request_uri.into(),
-            "escaped_request_uri" => {
-                escaped(request_uri, |byte| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte)).into()
-            }
+            "escaped_request_uri" => api::percent::encode(request_uri).into(),
             "uri" | "document_uri" => self.uri.path().into(),
             "args" | "query_string" => query.into(),
             "is_args" => if query.is_empty() { "" } else { "?" }.into(),
@@ -111,14 +111,6 @@ fn split_name(text: &str) -> Option<(&str, &str)> {
 fn find<'a>(pairs: impl Iterator<Item = &'a str>, name: &str) -> &'a str {
     let mut pairs = pairs.filter_map(|pair| pair.trim().split_once('='));
     pairs.find(|(known, _)| known.eq_ignore_ascii_case(name)).map_or("", |(_, value)| value)
-}
-
-fn escaped(text: &str, is_plain: impl Fn(u8) -> bool) -> String {
-    let mut out = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        if is_plain(byte) { out.push(char::from(byte)) } else { out.push_str(&format!("%{byte:02X}")) }
-    }
-    out
 }
 
 #[cfg(test)]

@@ -247,6 +247,17 @@ pub struct Txn {
     pub failure: Vec<Op>,
 }
 
+impl Txn {
+    /// Whether no branch writes.
+    pub fn is_read_only(&self) -> bool {
+        self.success.iter().chain(&self.failure).all(|op| match op {
+            Op::Range(_) => true,
+            Op::Put { .. } | Op::Delete { .. } => false,
+            Op::Txn(nested) => nested.is_read_only(),
+        })
+    }
+}
+
 /// What one step returned.
 #[derive(Clone, Debug)]
 pub enum OpResult {

@@ -79,11 +79,6 @@ impl Signer {
         Ok(signer)
     }
 
-    /// Whether it can make tokens.
-    pub fn can_sign(&self) -> bool {
-        self.signs.is_some()
-    }
-
     /// A token for a user; `None` without a private key.
     pub fn sign(&self, user: &str, revision: u64, now_s: u64) -> Option<String> {
         let exp = now_s.saturating_add(self.ttl_s);

@@ -19,7 +19,6 @@ use crate::auth::authorization::Rights;
 use crate::engine::Blocking;
 use crate::machine::{command::Command, response::Response};
 use crate::metrics::request_context::hold;
-use crate::mvcc::txn::is_read_only;
 use crate::watch::Subscription;
 
 #[async_trait]
@@ -103,7 +102,7 @@ impl Kv for Handle {
 impl Handle {
     async fn run_txn(&self, txn: Txn, author: Option<Author>) -> Result<TxnResult, Error> {
         validate::txn(&txn)?;
-        if is_read_only(&txn) {
+        if txn.is_read_only() {
             // Boxed, because the future is large, and would make that of each write as large.
             return Box::pin(self.read_only_txn(txn)).await;
         }

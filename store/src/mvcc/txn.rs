@@ -120,12 +120,3 @@ pub fn oldest_read(txn: &Txn, result: &TxnResult) -> Option<Revision> {
     };
     ran.iter().zip(&result.results).filter_map(of).min()
 }
-
-/// Whether a transaction can be answered without the log.
-pub fn is_read_only(txn: &Txn) -> bool {
-    txn.success.iter().chain(&txn.failure).all(|op| match op {
-        Op::Range(_) => true,
-        Op::Put { .. } | Op::Delete { .. } => false,
-        Op::Txn(nested) => is_read_only(nested),
-    })
-}

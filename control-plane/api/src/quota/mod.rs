@@ -23,7 +23,7 @@ use self::scope::Scope;
 pub use self::{
     amounts::Amounts,
     cost::{Cost, is_counted, is_limited},
-    pod::{Basis, Half, pod_total},
+    pod::{Basis, Half, is_native, is_pod_level, pod_total},
 };
 use crate::{GroupResource, Invalid, meta};
 

@@ -89,8 +89,8 @@ pub(super) fn is_limited(name: &str) -> bool {
         })
 }
 
-/// Names without a domain, and those of Kubernetes.
-fn is_native(name: &str) -> bool {
+/// Whether a resource name has no domain, or a Kubernetes domain.
+pub fn is_native(name: &str) -> bool {
     !name.contains('/') || name.contains("kubernetes.io/")
 }
 
@@ -138,8 +138,8 @@ pub(super) fn unsaid(pod: &Value, limited: &Amounts) -> Option<String> {
     (!parts.is_empty()).then(|| format!("must specify {}", parts.join("; ")))
 }
 
-/// What may be set for the pod as a whole.
-fn is_pod_level(name: &str) -> bool {
+/// Whether a resource may be set for the pod as a whole.
+pub fn is_pod_level(name: &str) -> bool {
     matches!(name, "cpu" | "memory") || name.starts_with(HUGE_PAGES)
 }
 

@@ -177,10 +177,7 @@ fn identity(who: &Identity) -> Result<HeaderMap, String> {
 
 /// Keys of extra facts may have characters that names of headers cannot.
 fn escaped(key: &str) -> String {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"!#$&'*+-.^_`|~".contains(&byte);
-    key.bytes()
-        .map(|byte| if is_plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") })
-        .collect()
+    api::percent::encode_except(key, |byte| byte.is_ascii_alphanumeric() || b"!#$&'*+-.^_`|~".contains(&byte))
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 //! The rules are those by which the crate `routes` reads them: an object of our class names them, and if they are in
 //! another namespace, a ReferenceGrant there allows it.
 
-use api::{GroupVersionResource, meta::annotation, selector::LabelSelector};
+use api::{GroupVersionResource, meta::annotation, pointer::text, selector::LabelSelector};
 use registry::Registry;
 use serde_json::Value;
 
@@ -175,10 +175,6 @@ fn named<'a>(all: &'a [Value], name: &str) -> Option<&'a Value> {
 
 fn items<'a>(value: &'a Value, pointer: &str) -> std::slice::Iter<'a, Value> {
     value.pointer(pointer).and_then(Value::as_array).map_or(&[][..], Vec::as_slice).iter()
-}
-
-fn text<'a>(value: &'a Value, pointer: &str) -> &'a str {
-    value.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
 }
 
 /// A field, or what it means when it is missing.

@@ -5,7 +5,7 @@
 //! Nodes and EndpointSlices, because its agent is also the service proxy and the router between nodes; and what is
 //! refused here of the kinds it [`governs`] no role can grant.
 
-use api::{GroupVersionResource, selector::FieldSelector};
+use api::{GroupVersionResource, pointer::text, selector::FieldSelector};
 use registry::{Encoded, Registry, references};
 use serde_json::Value;
 
@@ -349,10 +349,6 @@ fn any_pod(
         let json = std::str::from_utf8(&json).unwrap_or_default();
         json.contains(mention) && serde_json::from_str(json).is_ok_and(|pod: Value| test(&pod))
     })
-}
-
-fn text<'a>(value: &'a Value, pointer: &str) -> &'a str {
-    value.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
 }
 
 /// Whether a pod names an object. A mirror pod names nothing: a node writes it, and would get what it names.

@@ -1,5 +1,6 @@
 //! Parts that cells of several kinds are made of.
 
+pub use api::pointer::text;
 use jiff::Timestamp;
 use serde_json::Value;
 
@@ -12,11 +13,6 @@ pub const UNKNOWN: &str = "<unknown>";
 
 /// How many items of a list are written out.
 const SHOWN_MAX: usize = 3;
-
-/// A string, or empty.
-pub fn text<'a>(value: &'a Value, pointer: &str) -> &'a str {
-    value.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
-}
 
 /// A whole number, or 0.
 pub fn number(value: &Value, pointer: &str) -> i64 {
@@ -110,22 +106,7 @@ pub fn labels(map: Option<&Value>) -> String {
 
 /// A label selector as kubectl writes it: `a=b,c in (x,y),!d`, or `<none>`.
 pub fn selector(selector: Option<&Value>) -> String {
-    let Some(selector) = selector.filter(|s| !s.is_null()) else { return NONE.into() };
-    let mut terms: Vec<String> = entries(selector, "/matchLabels")
-        .map(|(k, v)| format!("{k}={}", v.as_str().unwrap_or_default()))
-        .collect();
-    for term in items(selector, "/matchExpressions") {
-        let key = text(term, "/key");
-        let mut values: Vec<&str> = items(term, "/values").filter_map(Value::as_str).collect();
-        values.sort_unstable();
-        let values = values.join(",");
-        terms.push(match text(term, "/operator") {
-            "In" => format!("{key} in ({values})"),
-            "NotIn" => format!("{key} notin ({values})"),
-            "Exists" => key.to_owned(),
-            _ => format!("!{key}"),
-        });
-    }
+    let mut terms = selector.map(api::selector::terms).unwrap_or_default();
     terms.sort_unstable();
     if terms.is_empty() { NONE.into() } else { terms.join(",") }
 }

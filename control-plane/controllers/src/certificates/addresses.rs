@@ -9,7 +9,7 @@ use api::{
     certificates::{Name, SigningRequest},
     identity::{self, CERTIFIED_ADDRESSES, SOURCE_ADDRESS},
 };
-use client::{Client, Error, refs};
+use client::{Client, Error, refs, volumes::annotation};
 use ipnet::IpNet;
 use k8s_openapi::{
     api::{
@@ -20,7 +20,7 @@ use k8s_openapi::{
 };
 use serde_json::json;
 
-use super::nodes::{annotation, no_node};
+use super::nodes::no_node;
 use crate::joining::{CONTROL_PLANE, SERVER_LEASE};
 
 /// Who has which addresses.

@@ -9,7 +9,7 @@ use api::{
     identity::{self, RESERVED},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use client::{Client, Error, refs, typed::Deletion};
+use client::{Client, Error, refs, typed::Deletion, volumes::annotation};
 use k8s_openapi::{
     api::{
         certificates::v1::CertificateSigningRequest,
@@ -89,8 +89,4 @@ async fn reserve(client: &Client, node: &Node) -> Result<Option<String>, Error> 
 
 pub(super) fn no_node(name: &str) -> String {
     format!("the cluster has no node {name}")
-}
-
-pub(super) fn annotation<'a>(metadata: &'a ObjectMeta, key: &str) -> Option<&'a str> {
-    metadata.annotations.as_ref()?.get(key).map(String::as_str)
 }

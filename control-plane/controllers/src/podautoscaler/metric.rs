@@ -14,7 +14,7 @@ use k8s_openapi::{
 
 use super::{
     replicas::{Calculator, Goal},
-    sources::{self, Sources},
+    sources::Sources,
 };
 
 /// What a metric asks for.
@@ -162,7 +162,7 @@ impl Judge<'_> {
     /// Something from outside of the cluster.
     async fn external(&self, source: &ExternalMetricSource) -> Outcome {
         let metric = &source.metric;
-        let selector = sources::selector_text(metric.selector.as_ref());
+        let selector = api::selector::selector_text(&metric.selector);
         let value = self.sources.external(metric).await.map_err(|why| {
             let place = format!("{}/{}/{selector}", self.sources.namespace, metric.name);
             format!("unable to get external metric {place}: {why}")

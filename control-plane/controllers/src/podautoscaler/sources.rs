@@ -1,11 +1,11 @@
 //! Where metrics come from: `metrics.k8s.io`, which every cluster has, and the APIs that adapters add.
 
-use api::{Status, discovery::Discovery, objects::Objects, quantity::Quantity};
-use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::{
-    api::autoscaling::v2::{CrossVersionObjectReference, MetricIdentifier},
-    apimachinery::pkg::apis::meta::v1::LabelSelector,
+use api::{
+    Status, discovery::Discovery, objects::Objects, percent::encode, quantity::Quantity,
+    selector::selector_text,
 };
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::autoscaling::v2::{CrossVersionObjectReference, MetricIdentifier};
 use serde_json::Value;
 
 use super::replicas::{Reading, Readings};
@@ -82,7 +82,7 @@ impl Sources<'_> {
 
     /// The sum of all series of something outside of the cluster, in thousandths.
     pub(super) async fn external(&self, metric: &MetricIdentifier) -> Result<i64, String> {
-        let (name, selector) = (encode(&metric.name), encode(&selector_text(metric.selector.as_ref())));
+        let (name, selector) = (encode(&metric.name), encode(&selector_text(&metric.selector)));
         let metrics = format!("/apis/external.metrics.k8s.io/v1beta1/namespaces/{}/{name}", self.namespace);
         let list = read(self.objects, &format!("{metrics}?labelSelector={selector}")).await;
         let list = list
@@ -153,31 +153,7 @@ fn reported(item: &Value) -> Option<(String, Reading)> {
 }
 
 fn metric_selector(metric: &MetricIdentifier) -> String {
-    format!("metricLabelSelector={}", encode(&selector_text(metric.selector.as_ref())))
-}
-
-/// A selector as `kubectl -l` takes it.
-pub(super) fn selector_text(selector: Option<&LabelSelector>) -> String {
-    let Some(selector) = selector else { return String::new() };
-    let labels = selector.match_labels.iter().flatten().map(|(key, value)| format!("{key}={value}"));
-    let rest = selector.match_expressions.iter().flatten().map(|expression| {
-        let (key, values) = (&expression.key, expression.values.clone().unwrap_or_default().join(","));
-        match expression.operator.as_str() {
-            "In" => format!("{key} in ({values})"),
-            "NotIn" => format!("{key} notin ({values})"),
-            "DoesNotExist" => format!("!{key}"),
-            _ => key.clone(),
-        }
-    });
-    labels.chain(rest).collect::<Vec<_>>().join(",")
-}
-
-/// Text as a part of a URL.
-fn encode(text: &str) -> String {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
-    text.bytes()
-        .map(|byte| if is_plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") })
-        .collect()
+    format!("metricLabelSelector={}", encode(&selector_text(&metric.selector)))
 }
 
 #[cfg(test)]
@@ -199,7 +175,7 @@ mod tests {
     #[test]
     fn selectors_travel_in_urls() {
         let selector = json!({"matchLabels": {"a": "b"}, "matchExpressions": [{"key": "c", "operator": "In", "values": ["d", "e"]}]});
-        let text = selector_text(serde_json::from_value(selector).ok().as_ref());
+        let text = selector_text(&selector);
         assert_eq!(
             (text.as_str(), encode(&text).as_str()),
             ("a=b,c in (d,e)", "a%3Db%2Cc%20in%20%28d%2Ce%29")

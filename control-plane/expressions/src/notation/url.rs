@@ -141,7 +141,5 @@ fn escape_path(path: &str) -> String {
     if path.bytes().all(|b| plain(b) || b"!'()*[]%".contains(&b)) {
         return path.to_owned();
     }
-    let decoded = unescape(path).unwrap_or_default();
-    let escape = |b: u8| if plain(b) { char::from(b).to_string() } else { format!("%{b:02X}") };
-    decoded.bytes().map(escape).collect()
+    api::percent::encode_except(&unescape(path).unwrap_or_default(), plain)
 }

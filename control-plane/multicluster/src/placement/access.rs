@@ -12,7 +12,6 @@ use client::{
     informer::{Change, PartialObject, Selection},
     typed::{self, Deletion},
 };
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -152,21 +151,6 @@ pub(super) fn resolve(discovery: &Discovery, of: &Resource) -> Result<GroupVersi
     }
 }
 
-/// A selector as `kubectl -l` takes it.
-pub(super) fn selector_text(selector: &LabelSelector) -> String {
-    let labels = selector.match_labels.iter().flatten().map(|(key, value)| format!("{key}={value}"));
-    let expressions = selector.match_expressions.iter().flatten().map(|one| {
-        let (key, values) = (&one.key, one.values.as_deref().unwrap_or_default().join(","));
-        match one.operator.as_str() {
-            "In" => format!("{key} in ({values})"),
-            "NotIn" => format!("{key} notin ({values})"),
-            "DoesNotExist" => format!("!{key}"),
-            _ => key.clone(),
-        }
-    });
-    labels.chain(expressions).collect::<Vec<_>>().join(",")
-}
-
 fn failed(doing: &'static str, target: &Target, source: Status) -> Error {
     let what =
         format!("{} {}/{}", target.scope.resource.group_resource(), target.scope.namespace, target.name);
@@ -178,17 +162,6 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-
-    #[test]
-    fn the_server_is_sent_the_whole_selector() {
-        let selector = json!({"matchLabels": {"a": "1"}, "matchExpressions": [
-            {"key": "b", "operator": "In", "values": ["1", "2"]}, {"key": "c", "operator": "NotIn", "values": ["3"]},
-            {"key": "d", "operator": "Exists"}, {"key": "e", "operator": "DoesNotExist"}]});
-        assert_eq!(
-            selector_text(&serde_json::from_value(selector).unwrap()),
-            "a=1,b in (1,2),c notin (3),d,!e"
-        );
-    }
 
     #[tokio::test]
     async fn only_matches_count_towards_the_bound_of_a_list() {

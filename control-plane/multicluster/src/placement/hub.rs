@@ -5,6 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use api::{
     GroupVersionResource, meta,
     objects::{PatchType, Scope, Target},
+    selector::selector_text,
 };
 use async_trait::async_trait;
 use client::{
@@ -235,7 +236,7 @@ impl Controller {
         let mut objects: Vec<Value> = Vec::new();
         let scope = Scope { resource: resource.clone(), namespace: namespace.to_owned() };
         let by_labels: BTreeSet<String> =
-            selectors.iter().filter_map(|one| one.selector.as_ref()).map(access::selector_text).collect();
+            selectors.iter().filter_map(|one| one.selector.as_ref()).map(selector_text).collect();
         for labels in &by_labels {
             let room = limits::MATCHES_MAX.saturating_sub(objects.len());
             objects.extend(self.api.list_at_most(&scope, labels, room).await?);
@@ -300,8 +301,7 @@ impl Controller {
         });
         let resource = GroupVersionResource::new("apps", "v1", "replicasets");
         for deployment in sources.objects.iter().filter(|one| one.of == of) {
-            let selector = serde_json::from_value(deployment.object["spec"]["selector"].clone());
-            let labels = access::selector_text(&selector.unwrap_or_default());
+            let labels = selector_text(&deployment.object["spec"]["selector"]);
             let mut sets: Vec<Value> = self.api.list(&resource, &key.namespace, &labels).await?;
             sets.retain(|set| sources.sets.iter().all(|known| meta::uid(known) != meta::uid(set)));
             sources.sets.extend(sets);

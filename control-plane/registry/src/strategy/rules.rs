@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+pub(crate) use api::pointer::text;
 use api::{GroupVersionKind, names, pointer::Pointer as _, quantity::Quantity, status::Cause};
 use serde_json::Value;
 
@@ -423,11 +424,6 @@ pub(crate) fn entries(map: Option<&Value>) -> impl Iterator<Item = (&String, &Va
 /// The items of a list that may be missing.
 pub(crate) fn items(list: Option<&Value>) -> impl Iterator<Item = &Value> {
     list.and_then(Value::as_array).into_iter().flatten()
-}
-
-/// A text field, or empty.
-pub(crate) fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
-    object.at(pointer).and_then(Value::as_str).unwrap_or("")
 }
 
 #[cfg(test)]

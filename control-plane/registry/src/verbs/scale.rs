@@ -1,13 +1,12 @@
 //! The subresource `scale`: any resource that runs replicas, seen as a `Scale` of autoscaling/v1.
 
-use api::{Status, status::Cause};
+use api::{Status, selector::terms, status::Cause};
 use serde_json::{Value, json};
 
 use super::facet::with_claims;
 use crate::{
     Resource,
     catalog::ScalePaths,
-    strategy::rules::{entries, items, text},
     tree::{set, take},
 };
 
@@ -53,23 +52,10 @@ pub(super) fn of(row: &Resource, object: &Value) -> Value {
     json!({"apiVersion": "autoscaling/v1", "kind": "Scale", "metadata": metadata, "spec": spec, "status": status})
 }
 
-/// A selector as `kubectl -l` takes it.
+/// The text form of a selector. A ReplicationController has a plain map of labels.
 fn selector_text(selector: &Value) -> String {
     let plain = selector.get("matchLabels").is_none() && selector.get("matchExpressions").is_none();
-    let labels = if plain { Some(selector) } else { selector.get("matchLabels") };
-    let mut parts: Vec<String> =
-        entries(labels).filter_map(|(key, value)| Some(format!("{key}={}", value.as_str()?))).collect();
-    for expression in items(selector.get("matchExpressions")) {
-        let key = text(expression, "/key");
-        let values: Vec<&str> = items(expression.get("values")).filter_map(Value::as_str).collect();
-        parts.push(match text(expression, "/operator") {
-            "In" => format!("{key} in ({})", values.join(",")),
-            "NotIn" => format!("{key} notin ({})", values.join(",")),
-            "DoesNotExist" => format!("!{key}"),
-            _ => key.to_owned(),
-        });
-    }
-    parts.join(",")
+    if plain { terms(&json!({"matchLabels": selector})) } else { terms(selector) }.join(",")
 }
 
 /// `old` with the number of replicas that a `Scale` asks for.

@@ -91,14 +91,6 @@ fn op(op: &Op) -> pb::RequestOp {
     pb::RequestOp { request: Some(request) }
 }
 
-pub(super) fn is_read_only(txn: &Txn) -> bool {
-    txn.success.iter().chain(&txn.failure).all(|op| match op {
-        Op::Range(_) => true,
-        Op::Put { .. } | Op::Delete { .. } => false,
-        Op::Txn(nested) => is_read_only(nested),
-    })
-}
-
 pub(super) fn revision(header: &Option<pb::ResponseHeader>) -> Revision {
     Revision(header.as_ref().map_or(0, |header| header.revision))
 }

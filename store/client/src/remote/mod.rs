@@ -255,7 +255,7 @@ impl Kv for RemoteKv {
 
     async fn txn(&self, txn: Txn) -> Result<TxnResult, Error> {
         validate::txn(&txn)?;
-        let effect = if convert::is_read_only(&txn) { Effect::None } else { Effect::Write };
+        let effect = if txn.is_read_only() { Effect::None } else { Effect::Write };
         let request = convert::txn_request(&txn);
         let send = |line| {
             let request = request.clone();

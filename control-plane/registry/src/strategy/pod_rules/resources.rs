@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use api::{
     quantity::Quantity,
     quota::{Amounts, Basis, Half, pod_total},
+    quota::{is_native, is_pod_level},
     status::Cause,
 };
 use serde_json::{Value, json};
@@ -19,15 +20,6 @@ const HUGE_PAGES: &str = "hugepages-";
 const STANDARD: [&str; 3] = ["cpu", "ephemeral-storage", "memory"];
 /// The same for pods as a whole.
 const POD_LEVEL: [&str; 3] = ["cpu", HUGE_PAGES, "memory"];
-
-fn is_pod_level(name: &str) -> bool {
-    matches!(name, "cpu" | "memory") || name.starts_with(HUGE_PAGES)
-}
-
-/// Whether names are Kubernetes' own: those without a domain, and those of its domains.
-fn is_native(name: &str) -> bool {
-    !name.contains('/') || name.contains("kubernetes.io/")
-}
 
 fn name(path: &str, name: &str, of_pod: bool, causes: &mut Vec<Cause>) {
     let before = causes.len();

@@ -1,0 +1,15 @@
+//! Percent-encoding (RFC 3986).
+
+/// Encodes a path segment or query value: only unreserved characters are kept.
+pub fn encode(text: &str) -> String {
+    encode_except(text, |byte| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte))
+}
+
+/// Encodes every byte except the ASCII characters that `is_plain` accepts.
+pub fn encode_except(text: &str, is_plain: impl Fn(u8) -> bool) -> String {
+    let mut out = String::with_capacity(text.len());
+    for byte in text.bytes() {
+        if is_plain(byte) { out.push(char::from(byte)) } else { out.push_str(&format!("%{byte:02X}")) }
+    }
+    out
+}
