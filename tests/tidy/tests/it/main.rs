@@ -3,6 +3,7 @@
 mod admission;
 mod book;
 mod direction;
+mod errors;
 mod folders;
 mod futures;
 mod lock;
