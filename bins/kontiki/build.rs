@@ -20,6 +20,9 @@ fn main() -> io::Result<()> {
     }
     rows.sort();
     let out = env::var_os("OUT_DIR").ok_or_else(|| io::Error::other("cargo sets OUT_DIR"))?;
+    // Cargo's variable PROFILE only tells debug from release. This directory is PROFILE/build/PACKAGE/out.
+    let profile = Path::new(&out).iter().rev().skip_while(|name| *name != "build").nth(1);
+    println!("cargo::rustc-env=KONTIKI_PROFILE={}", profile.unwrap_or("unknown".as_ref()).display());
     fs::write(Path::new(&out).join("console.rs"), format!("&[{}]", rows.join(",\n")))
 }
 

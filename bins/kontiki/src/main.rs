@@ -99,7 +99,7 @@ enum Command {
         /// The shell.
         shell: clap_complete::Shell,
     },
-    /// Print the version
+    /// Print the version and the build profile
     Version,
 }
 
@@ -168,7 +168,7 @@ fn run(command: Command) -> anyhow::Result<()> {
             Ok(())
         }
         Command::Version => {
-            println!("kontiki {}", env!("CARGO_PKG_VERSION"));
+            println!("kontiki {} ({} profile)", env!("CARGO_PKG_VERSION"), env!("KONTIKI_PROFILE"));
             Ok(())
         }
     }

@@ -16,6 +16,7 @@ here=$(cd "$(dirname "$0")" && pwd)
 root=$(cd "$here/../../.." && pwd)
 version=$("$programs/kontiki" version)
 version=${version#kontiki }
+version=${version%% *}
 architecture=$(uname -m)
 # Every file is as old as the commit; tar, dpkg-deb and rpmbuild are told.
 SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git -C "$root" log -1 --format=%ct 2>/dev/null || echo 0)}

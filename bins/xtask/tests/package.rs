@@ -20,7 +20,7 @@ fn pack(directory: &Path, version: &str) -> PathBuf {
     fs::write(programs.join("book/index.html"), "").unwrap();
     for name in ["kontiki", "kontiki-store"] {
         let program = programs.join(name);
-        fs::write(&program, format!("#!/bin/sh\necho {name} {version}\n")).unwrap();
+        fs::write(&program, format!("#!/bin/sh\necho '{name} {version} (dist profile)'\n")).unwrap();
         fs::set_permissions(program, fs::Permissions::from_mode(0o755)).unwrap();
     }
     fs::write(programs.join("licences"), "").unwrap();
@@ -52,7 +52,7 @@ fn the_archive_unpacks_into_a_prefix_with_the_book_and_the_examples() {
     tar.arg("-xzf").arg(archive(&out)).arg("--strip-components=1").current_dir(&prefix);
     assert!(tar.status().unwrap().success());
     let said = Command::new(prefix.join("bin/kontiki")).arg("version").output().unwrap().stdout;
-    assert_eq!(said, b"kontiki 0.1.0\n");
+    assert_eq!(said, b"kontiki 0.1.0 (dist profile)\n");
     let files = files(&prefix);
     assert!(files.iter().all(|file| ["bin", "lib", "share"].iter().any(|dir| file.starts_with(dir))));
     for file in ["README", "LICENSE", "book/index.html", "examples/hello.yaml"] {
