@@ -5,4 +5,7 @@ export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-${HOME:-/root}/.cache/kontiki/targe
 export KONTIKI_CONSOLE_FILES="$CARGO_TARGET_DIR/console"
 mkdir -p "$KONTIKI_CONSOLE_FILES"
 
-. "$(dirname "${BASH_SOURCE[0]}")/../bins/xtask/rocksdb.sh"
+repository=$(dirname "${BASH_SOURCE[0]}")/..
+# Without the prebuilt RocksDB, cargo would compile it.
+make --silent -C "$repository" deps
+. "$repository/bins/xtask/rocksdb.sh"

@@ -30,13 +30,6 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      - uses: actions/setup-node@v4
-        with:
-          node-version: 20
-      - uses: mamba-org/setup-micromamba@v2
-        with:
-          init-shell: none
-          micromamba-binary-path: /usr/local/bin/micromamba
       - uses: actions/cache@v4
         with:
           path: |
@@ -44,11 +37,5 @@ jobs:
             /usr/local/cargo/registry
           key: cargo-${{ hashFiles('Cargo.lock') }}
           restore-keys: cargo-
-      - name: Install the tools that make test expects
-        run: |
-          git config --global --add safe.directory "$GITHUB_WORKSPACE"
-          apt-get update -q
-          apt-get install -q -y --no-install-recommends python3-pip
-          rustup component add clippy rustfmt
-          cargo install --locked cargo-nextest
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/run

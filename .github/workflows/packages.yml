@@ -23,10 +23,6 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      - uses: mamba-org/setup-micromamba@v2
-        with:
-          init-shell: none
-          micromamba-binary-path: /usr/local/bin/micromamba
       - run: |
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
           make dist

@@ -1,7 +1,7 @@
 //! Bugs that other consensus and watch implementations had, switched on one at a time to show that the tests
 //! find them.
 //!
-//! Only compiled with the feature `known-bugs`, which nothing but those tests asks for, and inactive until
+//! The bugs are only compiled with the feature `known-bugs`, which nothing but those tests asks for, and inactive until
 //! one is switched on. The numbers are those of the table in `docs/testing.md`.
 
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -52,6 +52,7 @@ static ACTIVE: AtomicU8 = AtomicU8::new(0);
 
 /// Switches one on, or all off.
 pub fn switch(bug: Option<Bug>) {
+    assert!(bug.is_none() || cfg!(feature = "known-bugs"), "this build lacks the feature `known-bugs`");
     ACTIVE.store(bug.map_or(0, |bug| bug as u8), Ordering::SeqCst);
 }
 

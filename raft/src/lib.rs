@@ -174,7 +174,7 @@ pub mod metrics;
 mod record;
 
 // For tests.
-#[cfg(feature = "known-bugs")]
+#[cfg(any(feature = "known-bugs", feature = "testing"))]
 #[doc(hidden)]
 pub mod bugs;
 #[doc(hidden)]

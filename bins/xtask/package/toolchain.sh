@@ -14,13 +14,8 @@ case $machine in x86_64) platform=64 ;; *) platform=$machine ;; esac
 tool=$dir/bin/$machine-conda-linux-gnu
 
 if [ ! -e "$dir/complete" ]; then
-    command -v micromamba >/dev/null || {
-        echo "micromamba is missing: install it, or run \`make dist GLIBC=\` for binaries that need this machine's C library" >&2
-        exit 1
-    }
     rm -rf "$dir"
-    micromamba create --quiet --yes --prefix "$dir" --override-channels --channel conda-forge \
-        "gxx_impl_linux-$platform=13" "sysroot_linux-$platform=$glibc"
+    "$(dirname "$0")/../conda.sh" "$dir" "gxx_impl_linux-$platform=13" "sysroot_linux-$platform=$glibc"
     # Conda's compiler makes every binary search this directory for libraries when it starts.
     specs=$("$tool-gcc" -print-file-name=specs)
     [ ! -f "$specs" ] || sed -i "s|-rpath $dir/lib||g" "$specs"

@@ -1,5 +1,6 @@
 //! Runs cargo, the same that runs this program.
 
+use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::Context;
@@ -19,8 +20,18 @@ pub fn passes(arguments: &[&str]) -> anyhow::Result<bool> {
 
 /// The same with variables of its environment.
 pub fn passes_with(variables: &[(&str, &str)], arguments: &[&str]) -> anyhow::Result<bool> {
-    let mut cargo = Command::new(env!("CARGO"));
-    cargo.env(console::VARIABLE, console::directory()?).envs(variables.iter().copied());
-    let status = cargo.args(arguments).status();
+    let status = command()?.envs(variables.iter().copied()).args(arguments).status();
     Ok(status.with_context(|| format!("running cargo {}", arguments.join(" ")))?.success())
+}
+
+/// Cargo, with the environment that `make` gives it.
+pub fn command() -> anyhow::Result<Command> {
+    let mut cargo = Command::new(env!("CARGO"));
+    cargo.env(console::VARIABLE, console::directory()?);
+    Ok(cargo)
+}
+
+/// Cargo's target directory.
+pub fn target_directory() -> anyhow::Result<PathBuf> {
+    Ok(std::env::current_exe()?.ancestors().nth(2).context("xtask is in TARGET/PROFILE")?.to_owned())
 }

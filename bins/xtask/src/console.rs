@@ -14,9 +14,7 @@ pub const VARIABLE: &str = "KONTIKI_CONSOLE_FILES";
 pub fn directory() -> anyhow::Result<PathBuf> {
     let directory = match std::env::var_os(VARIABLE) {
         Some(given) => PathBuf::from(given),
-        None => {
-            std::env::current_exe()?.ancestors().nth(2).context("xtask is in TARGET/PROFILE")?.join("console")
-        }
+        None => crate::cargo::target_directory()?.join("console"),
     };
     // Cargo takes a directory that is missing for one that has changed.
     std::fs::create_dir_all(&directory)?;

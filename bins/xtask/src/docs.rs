@@ -21,8 +21,7 @@ const SETTINGS: &[(&str, &str, &str)] = &[
 pub fn run() -> anyhow::Result<()> {
     let root = std::env::var_os("CARGO_MANIFEST_DIR").context("cargo runs xtask")?;
     let root = Path::new(&root).join("../..");
-    let xtask = std::env::current_exe()?;
-    let target = xtask.ancestors().nth(2).context("xtask is in TARGET/PROFILE")?;
+    let target = crate::cargo::target_directory()?;
 
     let mut settings = String::new();
     for (heading, file, name) in SETTINGS {
@@ -33,7 +32,7 @@ pub fn run() -> anyhow::Result<()> {
     let generated = root.join("docs/generated");
     fs::create_dir_all(&generated)?;
     fs::write(generated.join("settings.md"), settings)?;
-    let kontiki = std::env::var_os("KONTIKI").map_or_else(|| target.join("release/kontiki"), Into::into);
+    let kontiki = std::env::var_os("KONTIKI").map_or_else(|| target.join("quick/kontiki"), Into::into);
     fs::write(generated.join("flags.md"), flags(&kontiki, &[])?)?;
 
     let mdbook = find("mdbook").context("mdbook is missing: `make docs` installs it")?;

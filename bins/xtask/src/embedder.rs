@@ -13,8 +13,7 @@ pub fn run() -> anyhow::Result<()> {
     let embedder = root.join("tests/embedder");
     // Cargo keeps the versions that it finds in the copy, so a new release of a dependency cannot break the test.
     std::fs::copy(root.join("Cargo.lock"), embedder.join("Cargo.lock")).context("copying Cargo.lock")?;
-    let xtask = std::env::current_exe()?;
-    let target = xtask.ancestors().nth(2).context("xtask is in TARGET/PROFILE")?.join("embedder");
+    let target = crate::cargo::target_directory()?.join("embedder");
     let (manifest, target) =
         (embedder.join("Cargo.toml").display().to_string(), target.display().to_string());
     // The empty variable overrides .cargo/config.toml, whose flags switch on every feature that the workspace uses.

@@ -7,10 +7,14 @@ mod docs;
 mod embedder;
 mod fuzz;
 mod machine;
+mod nextest;
 mod program;
 mod schema;
 mod soak;
+mod summary;
 mod verify;
+
+use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 
@@ -44,11 +48,11 @@ enum Task {
     Simulate(program::Options),
     /// Go on with what `verify` tries with a few seeds, for a given time.
     Soak(soak::Options),
-    /// Check everything that CI checks.
+    /// Run tests and checks, and count the results.
     Verify(verify::Options),
 }
 
-fn main() -> anyhow::Result<()> {
+fn main() -> anyhow::Result<ExitCode> {
     match Arguments::parse().task {
         Task::Bench(options) => bench::run(&options),
         Task::Docs => docs::run(),
@@ -60,6 +64,7 @@ fn main() -> anyhow::Result<()> {
         Task::Schema(options) => schema::run(&options),
         Task::Simulate(options) => options.simulate(),
         Task::Soak(options) => soak::run(&options),
-        Task::Verify(options) => verify::run(&options),
-    }
+        Task::Verify(options) => return verify::run(&options),
+    }?;
+    Ok(ExitCode::SUCCESS)
 }

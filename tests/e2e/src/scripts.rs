@@ -46,7 +46,14 @@ fn the_console_passes_its_checks_and_its_story_in_a_browser() -> anyhow::Result<
 
 #[test]
 fn logs_are_forwarded_to_an_otlp_collector_and_to_opensearch() -> anyhow::Result<()> {
-    if missing(&[Root, Kubectl, Program("jq"), Program("curl"), Program("rotel-agent"), Peer("opensearch")]) {
+    if missing(&[
+        Root,
+        Kubectl,
+        Program("jq"),
+        Program("curl"),
+        Program("rotel-agent"),
+        Peer("opensearch/bin"),
+    ]) {
         return Ok(());
     }
     isolate()?;

@@ -1,5 +1,6 @@
 //! What a test needs of the machine, and what happens when that is missing.
 
+use std::io::Write;
 use std::path::PathBuf;
 
 /// What may be missing in CI, and why. Tools do not belong here: `make test` installs them.
@@ -26,6 +27,14 @@ pub fn skip(what: &str) {
         "the machine lacks {what}, and with CI=true the test is not skipped: see tests/harness/support/src/machine.rs"
     );
     eprintln!("skipped: the machine lacks {what}");
+    // A Rust test can only pass or fail, so `make test` counts skips from this file.
+    if let Some(path) = std::env::var_os("KONTIKI_SKIPS") {
+        let [package, test] =
+            ["CARGO_PKG_NAME", "NEXTEST_TEST_NAME"].map(|name| std::env::var(name).unwrap_or_default());
+        let line = format!("{package} {test}\t{what}\n");
+        let file = std::fs::File::options().append(true).open(path);
+        file.and_then(|mut file| file.write_all(line.as_bytes())).expect("the test runner created the file");
+    }
 }
 
 fn may_skip(what: &str, in_ci: bool) -> bool {

@@ -9,7 +9,7 @@ macro_rules! bugs {
     ($all:expr, $seeds:literal; $($name:ident: $bug:ident from $seed:literal,)*) => {
         $(#[test]
         fn $name() {
-            print!("{}", crate::simulate(BINARY, concat!("--bug ", stringify!($bug), " --seeds ", $seeds, " --seed ", $seed)));
+            print!("{}", crate::simulate(super::BINARY, concat!("--bug ", stringify!($bug), " --seeds ", $seeds, " --seed ", $seed)));
         })*
 
         #[test]

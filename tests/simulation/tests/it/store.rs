@@ -32,7 +32,7 @@ fn the_same_seed_gives_the_same_trace() {
 }
 
 mod extended {
-    use super::{BINARY, check_replay, check_seeds};
+    use super::{check_replay, check_seeds};
 
     #[test]
     fn more_seeds_give_the_same_trace() {
@@ -56,6 +56,7 @@ mod extended {
         from_96: 96, from_104: 104, from_112: 112, from_120: 120,
     }
 
+    #[cfg(feature = "known-bugs")]
     bugs! {
         simulation_tests::store::BUGS, 512;
         a_quorum_is_counted_wrongly: M1 from 16,

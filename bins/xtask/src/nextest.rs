@@ -1,0 +1,63 @@
+//! Builds tests as the current user and runs them as root, which containers and network namespaces need.
+
+use std::fs::{self, File};
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, ensure};
+
+use crate::cargo::{self, target_directory};
+use crate::machine::{find, is_root};
+use crate::summary::Summary;
+
+/// Runs the tests of the selected packages with a profile of `.config/nextest.toml`, and returns whether they passed.
+pub fn run(selection: &str, profile: &str, summary: &mut Summary) -> anyhow::Result<bool> {
+    let nextest = find("cargo-nextest").context("cargo-nextest is missing: `make test` installs it")?;
+    // The user creates this directory and its files, and can therefore delete them later.
+    let directory = target_directory()?.join("nextest").join(profile);
+    fs::create_dir_all(&directory)?;
+    let [binaries, metadata, events, skips] =
+        ["binaries.json", "metadata.json", "events.json", "skips.txt"].map(|name| directory.join(name));
+
+    build(
+        &format!("build --profile quick {selection} --bins --examples --tests --keep-going"),
+        Stdio::inherit(),
+    )?;
+    let list = "nextest list --cargo-quiet --list-type binaries-only --message-format json";
+    build(&format!("{list} --cargo-profile quick {selection} --tests"), File::create(&binaries)?.into())?;
+    build("metadata --format-version 1 --all-features", File::create(&metadata)?.into())?;
+
+    File::create(&skips)?;
+    let mut tests = privileged_env()?;
+    tests.arg(nextest).args(["nextest", "run", "--profile", profile, "--message-format", "libtest-json"]);
+    tests.arg("--binaries-metadata").arg(binaries).arg("--cargo-metadata").arg(metadata);
+    tests.env("NEXTEST_EXPERIMENTAL_LIBTEST_JSON", "1").env("KONTIKI_SKIPS", &skips);
+    let status = tests.stdout(File::create(&events)?).status().context("running nextest")?;
+    *summary = Summary::from_nextest(&fs::read_to_string(events)?, &fs::read_to_string(skips)?);
+    Ok(status.success())
+}
+
+/// Runs cargo with `rustc-for-tests.sh`, unless the user has another wrapper.
+fn build(arguments: &str, output: Stdio) -> anyhow::Result<()> {
+    let xtask = std::env::var("CARGO_MANIFEST_DIR").context("cargo runs xtask")?;
+    let wrapper = std::env::var("RUSTC_WRAPPER").unwrap_or_else(|_| format!("{xtask}/rustc-for-tests.sh"));
+    let mut cargo = cargo::command()?;
+    cargo.env("RUSTC_WRAPPER", wrapper).args(arguments.split(' ')).stdout(output);
+    ensure!(cargo.status().context("running cargo")?.success(), "cargo {arguments} failed");
+    Ok(())
+}
+
+/// The command `env`, as root if sudo allows it. Otherwise the tests that need root report themselves as skipped.
+fn privileged_env() -> anyhow::Result<Command> {
+    let sudo = || {
+        let mut sudo = Command::new("sudo");
+        sudo.args(["--preserve-env", "--prompt", "The tests start containers. Password for %p: ", "env"]);
+        sudo
+    };
+    if is_root() || !sudo().arg("true").status().is_ok_and(|status| status.success()) {
+        return Ok(Command::new("env"));
+    }
+    let mut env = sudo();
+    // Sudo replaces PATH. With the user's HOME, tools would leave caches there that belong to root.
+    env.arg(format!("PATH={}", std::env::var("PATH")?)).args(["HOME=/root", "PYTHONDONTWRITEBYTECODE=1"]);
+    Ok(env)
+}
