@@ -85,22 +85,26 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why a cluster cannot be restored.
 #[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum Error {
-    /// The backup or the data directory.
     #[error(transparent)]
     Backup(#[from] backup::Error),
-    /// The machine or its service.
     #[error(transparent)]
     Install(#[from] install::Error),
-    /// The configuration.
     #[error(transparent)]
     Config(#[from] config::Error),
-    /// A file of this machine.
     #[error(transparent)]
     File(#[from] kontiki::FileError),
-    /// What is in the way, and what to do about it.
-    #[error("{0}")]
-    Refused(String),
+    #[error("a restored server is alone, with its keys in its data directory: remove `{0}`")]
+    ConflictingKey(&'static str),
+    #[error("the cluster's virtual IP cannot be used here: {}. To restore without that address, add --virtual-ip ''", chain(.0))]
+    VirtualIpUnusable(network::announce::Error),
+    #[error(
+        "a server still answers at the cluster's virtual IP {0}: stop the old servers. To restore without that address, add --virtual-ip ''"
+    )]
+    VirtualIpInUse(IpAddr),
+    #[error("this machine has no default route: give its address with --advertise")]
+    NoAddress,
 }
 
 /// Puts the data of a backup in place and installs the service, without starting it. `source` is an archive, or a location whose newest
@@ -230,23 +234,16 @@ fn plan(old: &Source, mut files: Files, own: &Config) -> Result<(Config, Files),
 /// Refuses what would keep the server from starting, or would take nodes away from a cluster that still works.
 fn check_addresses(config: &Config) -> Result<(), Error> {
     if let Some(key) = ["join", "peer", "pki-dir"].into_iter().find(|key| config.get(key).is_some()) {
-        return Err(Error::Refused(format!(
-            "a restored server is alone, with its keys in its data directory: remove `{key}`"
-        )));
+        return Err(Error::ConflictingKey(key));
     }
     let Some(ip) = config.text("virtual-ip").and_then(|text| text.parse::<IpAddr>().ok()) else {
         return Ok(());
     };
-    let why = match network::announce::check(ip) {
-        Err(why) => format!("the cluster's virtual IP cannot be used here: {}", chain(&why)),
-        Ok(())
-            if TcpStream::connect_timeout(&SocketAddr::new(ip, config.api_port()), PROBE_TIMEOUT).is_ok() =>
-        {
-            format!("a server still answers at the cluster's virtual IP {ip}: stop the old servers")
-        }
-        Ok(()) => return Ok(()),
-    };
-    Err(Error::Refused(format!("{why}. To restore without that address, add --virtual-ip ''")))
+    network::announce::check(ip).map_err(Error::VirtualIpUnusable)?;
+    match TcpStream::connect_timeout(&SocketAddr::new(ip, config.api_port()), PROBE_TIMEOUT) {
+        Ok(_) => Err(Error::VirtualIpInUse(ip)),
+        Err(_) => Ok(()),
+    }
 }
 
 /// The member that the server will be. If it comes up at another address, it corrects its peer URL by itself.
@@ -257,9 +254,7 @@ fn member(config: &Config) -> Result<Member, Error> {
     let is_ipv6 = advertise == "auto6" || ranges.split(',').next().is_some_and(|first| first.contains(':'));
     let ip = listen.map(|listen| listen.ip()).filter(|ip| !ip.is_unspecified());
     let ip = ip.or(advertise.parse().ok()).or_else(|| address::detect(is_ipv6));
-    let ip = ip.ok_or_else(|| {
-        Error::Refused("this machine has no default route: give its address with --advertise".to_owned())
-    })?;
+    let ip = ip.ok_or(Error::NoAddress)?;
     let address = SocketAddr::new(ip, listen.map_or(PEER_PORT, |listen| listen.port()));
     Ok(Member { name: config.name(), peer_url: format!("https://{address}") })
 }

@@ -6,7 +6,6 @@ use std::{
 };
 
 use async_recursion::async_recursion as boxed;
-use client::error::chain;
 use http::Method;
 pub use operations::rotation::{Key, Overview, Request};
 use operations::{
@@ -20,7 +19,7 @@ use tokio::time::{Instant, sleep};
 use crate::{
     config::{Config, KUBECONFIG, Role},
     install,
-    local::{self, Error, state::Layout},
+    local::{self, state::Layout},
 };
 
 /// The user in the audit log.
@@ -35,6 +34,26 @@ const PHASE_USUAL: Duration = Duration::from_secs(20);
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Names in one line.
 const NAMES_MAX: usize = 20;
+
+/// Why a rotation failed.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum Error {
+    #[error(transparent)]
+    Pki(#[from] operations::pki::Error),
+    #[error(transparent)]
+    Cluster(#[from] operations::join::Error),
+    #[error(transparent)]
+    Request(#[from] operations::http::Error),
+    #[error(transparent)]
+    Local(#[from] local::Error),
+    #[error(transparent)]
+    Install(#[from] install::Error),
+    #[error("this server cannot rotate keys: it is of an earlier version, or its store is external")]
+    Unsupported,
+    #[error("{0}. The cluster works as it is; run the command again to go on")]
+    Interrupted(operations::http::Error),
+}
 
 /// Says whom the rotation would involve, or why it cannot begin. Changes nothing.
 #[boxed]
@@ -86,7 +105,7 @@ struct Credentials {
 impl Credentials {
     fn renew(&mut self, data_dir: &Path) -> Result<(), Error> {
         let layout = Layout::new(data_dir);
-        let pki = Pki::load(&layout.pki()).map_err(|why| Error::Refused(chain(&why)))?;
+        let pki = Pki::load(&layout.pki())?;
         let current = (pki.ca().to_owned(), pki.signer().to_owned());
         if current == self.renewed_for {
             return Ok(());
@@ -98,7 +117,7 @@ impl Credentials {
         } else if let Ok(Some(config)) = Config::installed()
             && Layout::new(&config.data_dir(Role::Server)).root() == layout.root()
         {
-            install::issue_kubeconfig(&config).map_err(|why| Error::Refused(chain(&why)))?;
+            install::issue_kubeconfig(&config)?;
             self.kubeconfigs.push(KUBECONFIG.into());
         }
         self.renewed_for = current;
@@ -144,27 +163,16 @@ async fn ask<T: DeserializeOwned>(
     let (deadline, is_step) = (Instant::now() + PATIENCE, method == Method::POST);
     loop {
         // Anew each time: the CA that issues the command's own certificate changes.
-        let admin = Admin::of(data_dir, port, USER).map_err(|why| Error::Refused(chain(&why)))?;
+        let admin = Admin::of(data_dir, port, USER)?;
         let has_begun = is_step && !request.may_begin;
-        let why = match admin.ask(method.clone(), &request.path()).await {
+        match admin.ask(method.clone(), &request.path()).await {
             Ok(answer) => return Ok(answer),
-            Err(Refused { code: 429 | 503, .. }) if Instant::now() < deadline => None,
+            Err(Refused { code: 429 | 503, .. }) if Instant::now() < deadline => {}
             Err(Connection { .. } | Refused { code: 500.., .. })
-                if has_begun && Instant::now() < deadline =>
-            {
-                None
-            }
-            Err(Refused { code: 404, .. }) => Some(
-                "this server cannot rotate keys: it is of an earlier version, or its store is external"
-                    .to_owned(),
-            ),
-            Err(why) if has_begun => {
-                Some(format!("{why}. The cluster works as it is; run the command again to go on"))
-            }
-            Err(why) => Some(why.to_string()),
-        };
-        if let Some(why) = why {
-            return Err(Error::Refused(why));
+                if has_begun && Instant::now() < deadline => {}
+            Err(Refused { code: 404, .. }) => return Err(Error::Unsupported),
+            Err(why) if has_begun => return Err(Error::Interrupted(why)),
+            Err(why) => return Err(why.into()),
         }
         sleep(POLL).await;
     }

@@ -88,24 +88,24 @@ impl Default for Options {
 
 /// Why nodes cannot be simulated.
 #[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum Error {
-    /// Options that cannot be meant, or that this machine has no room for.
-    #[error("{0}")]
-    Options(String),
-    /// The cluster's directory.
     #[error(transparent)]
     Cluster(#[from] crate::local::Error),
-    /// The cluster CA.
     #[error(
         "cannot make certificates for the nodes; --data-dir must be the directory of a server or of `kontiki up`"
     )]
     Pki(#[from] operations::pki::Error),
-    /// The servers' addresses.
     #[error("cannot connect to the servers")]
     Connect(#[from] client::grpc::ConnectError),
-    /// The agent of a node.
     #[error("a simulated node failed")]
     Agent(#[from] node_sim::Error),
+    #[error("a process simulates 1 to {NODES_MAX} nodes, numbered below {NUMBER_MAX}")]
+    Count,
+    #[error("the node {name} exists and is not simulated; choose another --first")]
+    RealNode { name: String },
+    #[error("these nodes need {needed} open files, and the limit is {limit}; raise it with `ulimit -n`")]
+    FileLimit { needed: u64, limit: u64 },
 }
 
 /// The name of the node with this number.
@@ -135,9 +135,7 @@ impl Options {
 #[boxed]
 pub async fn run(options: Options, shutdown: CancellationToken) -> Result<(), Error> {
     if !(1..=NODES_MAX).contains(&options.nodes) || options.first > NUMBER_MAX - options.nodes {
-        return Err(Error::Options(format!(
-            "a process simulates 1 to {NODES_MAX} nodes, numbered below {NUMBER_MAX}"
-        )));
+        return Err(Error::Count);
     }
     raise_file_limit(u64::from(options.nodes) + FILES_SPARE)?;
     let stop = shutdown.child_token();
@@ -190,7 +188,7 @@ fn refuse_real(node: Option<&Node>) -> Result<(), Error> {
         return Ok(());
     }
     let name = metadata.name.as_deref().unwrap_or_default();
-    Err(Error::Options(format!("the node {name} exists and is not simulated; choose another --first")))
+    Err(Error::RealNode { name: name.to_owned() })
 }
 
 /// Never ends.
@@ -226,9 +224,7 @@ fn connect(pki: &Pki, servers: &[String], node: &str) -> Result<Arc<dyn Objects>
 
 fn raise_file_limit(needed: u64) -> Result<(), Error> {
     match crate::program::raise_file_limit() {
-        Some(limit) if limit < needed => Err(Error::Options(format!(
-            "these nodes need {needed} open files, and the limit is {limit}; raise it with `ulimit -n`"
-        ))),
+        Some(limit) if limit < needed => Err(Error::FileLimit { needed, limit }),
         _ => Ok(()),
     }
 }

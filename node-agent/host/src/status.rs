@@ -24,7 +24,7 @@ use tokio::{net::TcpStream, time::timeout};
 
 use crate::{
     config::{Config, Role},
-    service,
+    service::{self, ProbeError},
 };
 
 /// Longest wait for one answer.
@@ -115,7 +115,8 @@ pub struct Node {
 #[boxed]
 pub async fn of_machine(config: &Config) -> Status {
     let processes = config.roles().into_iter().map(|role| async move {
-        Process { role, problem: service::health(config, role).await.err(), pid: service::pid(role) }
+        let problem = service::health(config, role).await.err().map(|why| chain(&why));
+        Process { role, problem, pid: service::pid(role) }
     });
     let server_dir = config.has(Role::Server).then(|| config.data_dir(Role::Server));
     let (roles, status) =
@@ -141,7 +142,7 @@ pub(crate) fn now_unix_ms() -> u64 {
 }
 
 #[boxed]
-async fn survey(access: Result<Access, String>, server_dir: Option<&Path>) -> Status {
+async fn survey(access: Result<Access, ProbeError>, server_dir: Option<&Path>) -> Status {
     let mut status = Status::default();
     match server_dir.map(backup::status) {
         Some(Ok(backup)) => status.backup = backup,
@@ -151,7 +152,7 @@ async fn survey(access: Result<Access, String>, server_dir: Option<&Path>) -> St
     let access = match access {
         Ok(access) => access,
         Err(why) => {
-            status.errors.push(why);
+            status.errors.push(format!("this machine cannot ask a server: {}", chain(&why)));
             return status;
         }
     };
@@ -221,13 +222,13 @@ pub(crate) struct Access {
 }
 
 impl Access {
-    pub(crate) fn of(config: &Config) -> Result<Self, String> {
+    pub(crate) fn of(config: &Config) -> Result<Self, ProbeError> {
         let node = service::node_options(config);
         let mut access = if config.has(Role::Server) {
             Self::of_server(&config.data_dir(Role::Server), config.api_port())?
         } else {
-            let options = node.as_ref().map_err(|why| format!("this node cannot ask a server: {why}"))?;
-            Self { client: service::node_client(options)?, known: Vec::new(), own_port: None }
+            let options = service::node_options(config)?;
+            Self { client: service::node_client(&options)?, known: Vec::new(), own_port: None }
         };
         // This machine's server is known by its loopback address already.
         let own = node.as_ref().ok().zip(access.own_port);
@@ -241,11 +242,11 @@ impl Access {
         Ok(access)
     }
 
-    fn of_server(data_dir: &Path, port: u16) -> Result<Self, String> {
-        let pki = Pki::load(&data_dir.join("pki")).map_err(|why| chain(&why))?;
-        let own = pki.client("kontiki-status", &["system:masters"]).map_err(|why| chain(&why))?;
+    fn of_server(data_dir: &Path, port: u16) -> Result<Self, ProbeError> {
+        let pki = Pki::load(&data_dir.join("pki"))?;
+        let own = pki.client("kontiki-status", &["system:masters"])?;
         let tls = ClientTls { ca: pki.ca().into(), cert: own.certificate.into(), key: own.key.into() };
-        let client = Client::new(&tls).map_err(|why| chain(&why))?;
+        let client = Client::new(&tls)?;
         Ok(Self { client, known: vec![loopback(port)], own_port: Some(port) })
     }
 

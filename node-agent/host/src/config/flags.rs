@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeMap,
     net::{Ipv4Addr, SocketAddr},
+    path::{Path, PathBuf},
 };
 
 use clap::{Arg, ArgAction, Command, error::ErrorKind};
@@ -12,6 +13,53 @@ use super::{Config, Error, Role, items, scalar};
 
 /// Keys that are no flag: they say which roles the machine has.
 const ROLE_KEYS: [&str; 2] = ["server", "no-node"];
+
+/// A fault in a configuration.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum Fault {
+    #[error("{}{name}: {error}", file.as_ref().map(|file| format!("{}: ", file.display())).unwrap_or_default())]
+    Key { file: Option<PathBuf>, name: String, error: KeyError },
+    #[error("{}", sentence(.0))]
+    Flags(clap::Error),
+    #[error("no-node: a machine that joins and is no node needs `server: true`")]
+    NoRole,
+    #[error("data-dir, agent-data-dir: neither directory may contain the other")]
+    NestedDirectories,
+    #[error(
+        "listen: this machine reaches its server at 127.0.0.1, so write 0.0.0.0:PORT or [::]:PORT; `advertise` chooses the address for other machines"
+    )]
+    Listen,
+}
+
+impl Fault {
+    /// The file that contains the fault, if it is in a single key.
+    pub fn file(&self) -> Option<&Path> {
+        if let Self::Key { file, .. } = self { file.as_deref() } else { None }
+    }
+}
+
+/// Why a key or its value is invalid.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum KeyError {
+    #[error("unknown key; the nearest is `{nearest}`")]
+    Unknown { nearest: String },
+    #[error("this key is for servers, and this machine is only a node")]
+    ForServers,
+    #[error("this key is for servers, and this machine is only a node; the agent's is `agent-{name}`")]
+    NeedsAgentPrefix { name: String },
+    #[error("this key is for nodes, and this machine is only a server")]
+    ForNodes,
+    #[error("expected an absolute path")]
+    RelativePath,
+    #[error("expected a value, a list of values or a map of values")]
+    Nested,
+    #[error("expected true or false")]
+    NotBoolean,
+    #[error("{}", sentence(.0))]
+    Value(clap::Error),
+}
 
 /// The flags of both roles.
 pub struct Flags {
@@ -49,17 +97,18 @@ impl Flags {
         let keys = self.keys();
         let mut faults = Vec::new();
         for (name, value) in config.iter() {
-            if let Err(why) = self.check_key(&keys, config, name, value) {
-                let file = config.origin(name).map(|file| format!("{}: ", file.display()));
-                faults.push(format!("{}{name}: {why}", file.unwrap_or_default()));
+            if let Err(error) = self.check_key(&keys, config, name, value) {
+                let file = config.origin(name).map(PathBuf::from);
+                faults.push(Fault::Key { file, name: name.to_owned(), error });
             }
         }
         faults.extend(contradictions(config));
         if !faults.is_empty() {
-            return Err(Error::Invalid(faults.join("\n")));
+            return Err(Error::Invalid(faults));
         }
         for role in config.roles() {
-            self.parse(role, self.arguments(config, role)).map_err(|why| Error::Invalid(sentence(&why)))?;
+            self.parse(role, self.arguments(config, role))
+                .map_err(|why| Error::Invalid(vec![Fault::Flags(why)]))?;
         }
         Ok(())
     }
@@ -75,32 +124,30 @@ impl Flags {
         config: &Config,
         name: &str,
         value: &Value,
-    ) -> Result<(), String> {
+    ) -> Result<(), KeyError> {
         if ROLE_KEYS.contains(&name) {
             return switch(value).map(drop);
         }
         let Some(key) = keys.get(name) else {
             let known = keys.keys().map(String::as_str).chain(ROLE_KEYS);
-            return Err(format!("unknown key; the nearest is `{}`", nearest(name, known)));
+            return Err(KeyError::Unknown { nearest: nearest(name, known).to_owned() });
         };
         let Some(role) = key.roles.iter().copied().find(|role| config.has(*role)) else {
-            let mut why = if config.has(Role::Agent) {
-                "this key is for servers, and this machine is only a node".to_owned()
+            return Err(if !config.has(Role::Agent) {
+                KeyError::ForNodes
+            } else if keys.contains_key(&format!("agent-{name}")) {
+                KeyError::NeedsAgentPrefix { name: name.to_owned() }
             } else {
-                "this key is for nodes, and this machine is only a server".to_owned()
-            };
-            if keys.contains_key(&format!("agent-{name}")) {
-                why += &format!("; the agent's is `agent-{name}`");
-            }
-            return Err(why);
+                KeyError::ForServers
+            });
         };
         let is_directory = matches!(name, "data-dir" | "agent-data-dir");
         if is_directory && !value.as_str().is_some_and(|path| path.starts_with('/')) {
-            return Err("expected an absolute path".to_owned());
+            return Err(KeyError::RelativePath);
         }
         match self.parse(role, words(key.flag, value)?) {
             // What one flag needs of others is checked when all are there.
-            Err(why) if why.kind() != ErrorKind::MissingRequiredArgument => Err(sentence(&why)),
+            Err(why) if why.kind() != ErrorKind::MissingRequiredArgument => Err(KeyError::Value(why)),
             Ok(()) | Err(_) => Ok(()),
         }
     }
@@ -122,25 +169,21 @@ impl Flags {
 }
 
 /// What the flags allow, and an installed machine cannot work with.
-fn contradictions(config: &Config) -> Vec<String> {
+fn contradictions(config: &Config) -> Vec<Fault> {
     let mut faults = Vec::new();
     if config.roles().is_empty() {
-        faults.push("no-node: a machine that joins and is no node needs `server: true`".to_owned());
+        faults.push(Fault::NoRole);
     }
     // The server's user is given all that is in its directory, which would include the volumes of pods.
     let [server, agent] = Role::ALL.map(|role| operations::files::resolve(&config.data_dir(role)));
     if server.starts_with(&agent) || agent.starts_with(&server) {
-        faults.push("data-dir, agent-data-dir: neither directory may contain the other".to_owned());
+        faults.push(Fault::NestedDirectories);
     }
     let listen = config.text("listen").and_then(|text| text.parse::<SocketAddr>().ok());
     if listen
         .is_some_and(|at| at.port() == 0 || !(at.ip().is_unspecified() || at.ip() == Ipv4Addr::LOCALHOST))
     {
-        faults.push(
-            "listen: this machine reaches its server at 127.0.0.1, so write 0.0.0.0:PORT or [::]:PORT; `advertise` chooses the address \
-             for other machines"
-                .to_owned(),
-        );
+        faults.push(Fault::Listen);
     }
     faults
 }
@@ -155,13 +198,13 @@ fn key(role: Role, flag: &str) -> Option<String> {
 }
 
 /// A flag with a value as words of a command line.
-fn words(flag: &Arg, value: &Value) -> Result<Vec<String>, String> {
+fn words(flag: &Arg, value: &Value) -> Result<Vec<String>, KeyError> {
     let long = flag.get_long().unwrap_or_default();
     if matches!(flag.get_action(), ArgAction::SetTrue) {
         return Ok(switch(value)?.then(|| format!("--{long}")).into_iter().collect());
     }
     let values: Option<Vec<String>> = items(value).iter().map(scalar).collect();
-    let mut values = values.ok_or("expected a value, a list of values or a map of values")?;
+    let mut values = values.ok_or(KeyError::Nested)?;
     if values.len() > 1 && !matches!(flag.get_action(), ArgAction::Append) {
         // Such as the CIDRs of two address families.
         values = vec![values.join(",")];
@@ -169,8 +212,8 @@ fn words(flag: &Arg, value: &Value) -> Result<Vec<String>, String> {
     Ok(values.iter().map(|value| format!("--{long}={value}")).collect())
 }
 
-fn switch(value: &Value) -> Result<bool, String> {
-    value.as_bool().ok_or_else(|| "expected true or false".to_owned())
+fn switch(value: &Value) -> Result<bool, KeyError> {
+    value.as_bool().ok_or(KeyError::NotBoolean)
 }
 
 /// The first paragraph of clap's message; the others are about command lines.
@@ -187,7 +230,6 @@ fn nearest<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> &'a str {
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
 
     use super::*;
 

@@ -12,7 +12,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-pub use flags::{Flags, Key};
+pub use flags::{Fault, Flags, Key, KeyError};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -38,22 +38,22 @@ const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
 /// Why the configuration cannot be used.
 #[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum Error {
-    /// A file could not be read.
     #[error("cannot read {path}", path = path.display())]
-    Read {
-        /// Which.
-        path: PathBuf,
-        /// The cause.
-        #[source]
-        source: io::Error,
-    },
-    /// Only root may read the configuration and the keys.
+    Read { path: PathBuf, source: io::Error },
     #[error("only root can read {FILE}: run this with sudo")]
     NotRoot,
-    /// What is wrong, and where: one fault in each line.
-    #[error("{0}")]
-    Invalid(String),
+    #[error("this machine is only a node: run this on a server")]
+    OnlyNode,
+    #[error("{0} is larger than {FILE_BYTES_MAX} bytes")]
+    TooLarge(PathBuf),
+    #[error("{path}: {message}")]
+    Syntax { path: PathBuf, message: String },
+    #[error(transparent)]
+    LocalCluster(#[from] crate::local::Error),
+    #[error("{}", .0.iter().map(Fault::to_string).collect::<Vec<_>>().join("\n"))]
+    Invalid(Vec<Fault>),
 }
 
 /// One of the two processes that a machine may run.
@@ -146,8 +146,8 @@ impl Config {
         let parsed: Option<BTreeMap<String, Value>> =
             serde_saphyr::from_slice_with_options(yaml.as_bytes(), options).map_err(|why| {
                 // The further lines quote the file, which may hold a token.
-                let why = why.to_string();
-                Error::Invalid(format!("{}: {}", origin.display(), why.lines().next().unwrap_or_default()))
+                let message = why.to_string().lines().next().unwrap_or_default().to_owned();
+                Error::Syntax { path: origin.to_owned(), message }
             })?;
         for (key, value) in parsed.unwrap_or_default() {
             let (key, value) = match key.strip_suffix('+') {
@@ -248,13 +248,12 @@ pub fn find_server(data_dir: Option<PathBuf>, port: Option<u16>) -> Result<(Path
             Some(config) if config.has(Role::Server) => {
                 Ok((config.data_dir(Role::Server), port.or(Some(config.api_port()))))
             }
-            Some(_) => Err(Error::Invalid("this machine is only a node: run this on a server".to_owned())),
+            Some(_) => Err(Error::OnlyNode),
             None if Path::new(SERVER_DIR).exists() => Ok((SERVER_DIR.into(), port)),
             None => Ok((LOCAL_DIR.into(), port)),
         };
     };
-    let port =
-        crate::local::api_port(&dir, port).map_err(|why| Error::Invalid(client::error::chain(&why)))?;
+    let port = crate::local::api_port(&dir, port)?;
     let installed = Config::installed().ok().flatten().filter(|config| config.data_dir(Role::Server) == dir);
     Ok((dir, port.or(installed.map(|config| config.api_port()))))
 }
@@ -262,7 +261,7 @@ pub fn find_server(data_dir: Option<PathBuf>, port: Option<u16>) -> Result<(Path
 /// The text of a file; empty if there is none.
 pub(crate) fn read(path: &Path) -> Result<String, Error> {
     if fs::metadata(path).is_ok_and(|file| file.len() > FILE_BYTES_MAX) {
-        return Err(Error::Invalid(format!("{} is larger than {FILE_BYTES_MAX} bytes", path.display())));
+        return Err(Error::TooLarge(path.to_owned()));
     }
     match fs::read_to_string(path) {
         Ok(text) => Ok(text),

@@ -63,7 +63,7 @@ pub fn write_bundle(report: &Report, file: &Path) -> Result<(), FileError> {
         ("config.yaml", config.to_yaml()),
     ];
     texts.extend(probe::each(&COMMANDS, |&(name, command)| {
-        (name, probe::run(command).and_then(|output| output).unwrap_or_else(|why| why))
+        (name, probe::run(command).unwrap_or_else(|why| client::error::chain(&why)))
     }));
     let registries = node.as_ref().and_then(network::registries_file);
     let archive = pack(&texts, secrets(config, registries.as_deref())).map_err(failed("pack", file))?;

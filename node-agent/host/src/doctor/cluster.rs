@@ -6,7 +6,7 @@ use operations::{
     upgrade::Phase,
 };
 
-use super::{Finding, JOURNAL, Subject, Verdict, probe};
+use super::{Finding, JOURNAL, Skip, Subject, Verdict, probe};
 use crate::{
     config::Role,
     status::{self, Access, Server, State},
@@ -15,10 +15,10 @@ use crate::{
 /// Most nodes that get a finding of their own.
 const NODE_FINDINGS_MAX: usize = 10;
 
-pub(super) fn servers(subject: &Subject) -> Result<Verdict, String> {
+pub(super) fn servers(subject: &Subject) -> Result<Verdict, Skip> {
     let status = subject.status()?;
     if status.servers.is_empty() {
-        return Err(status.errors.join("; "));
+        return Err(Skip::Status { errors: status.errors.clone() });
     }
     let mut findings: Vec<Finding> = status.servers.iter().filter_map(server_finding).collect();
     if let Some(address) = status.virtual_ip.filter(|_| !status.virtual_ip_answers) {
@@ -64,10 +64,10 @@ fn server_finding(Server { member, address, state }: &Server) -> Option<Finding>
 }
 
 /// A server reports on all nodes, a node on itself.
-pub(super) fn nodes(subject: &Subject) -> Result<Verdict, String> {
+pub(super) fn nodes(subject: &Subject) -> Result<Verdict, Skip> {
     subject.api()?;
     let status = subject.status()?;
-    let nodes = status.nodes.as_ref().ok_or_else(|| status.errors.join("; "))?;
+    let nodes = status.nodes.as_ref().ok_or_else(|| Skip::Status { errors: status.errors.clone() })?;
     let is_own = |name: &str| subject.node.as_ref().is_some_and(|own| own.name == name);
     let mut findings = Vec::new();
     for node in nodes.iter().filter(|node| subject.config.has(Role::Server) || is_own(&node.name)) {
@@ -89,9 +89,9 @@ pub(super) fn nodes(subject: &Subject) -> Result<Verdict, String> {
     Ok(Verdict::new(format!("{ready} of {} ready", nodes.len()), findings))
 }
 
-pub(super) fn backups(subject: &Subject) -> Result<Verdict, String> {
+pub(super) fn backups(subject: &Subject) -> Result<Verdict, Skip> {
     subject.has(Role::Server)?;
-    let backup = subject.status()?.backup.as_ref().ok_or("this server has made none yet")?;
+    let backup = subject.status()?.backup.as_ref().ok_or(Skip::NoBackup)?;
     let last = backup.last.as_ref().map_or_else(
         || "none was made yet".to_owned(),
         |made| format!("the last was made {}", status::age(made)),
@@ -107,7 +107,7 @@ pub(super) fn backups(subject: &Subject) -> Result<Verdict, String> {
     ))
 }
 
-pub(super) fn upgrade(subject: &Subject) -> Result<Verdict, String> {
+pub(super) fn upgrade(subject: &Subject) -> Result<Verdict, Skip> {
     subject.has(Role::Server)?;
     subject.api()?;
     let Some((phase, message)) = &subject.status()?.upgrade else { return Ok(Verdict::new("none", None)) };
@@ -124,7 +124,7 @@ pub(super) fn upgrade(subject: &Subject) -> Result<Verdict, String> {
 }
 
 /// A rotation advances only while its command runs.
-pub(super) fn rotation(subject: &Subject) -> Result<Verdict, String> {
+pub(super) fn rotation(subject: &Subject) -> Result<Verdict, Skip> {
     subject.has(Role::Server)?;
     let (api, access) = (subject.api()?, Access::of(&subject.config)?);
     for key in [Key::Ca, Key::ServiceAccountKey, Key::EncryptionKey] {
@@ -137,7 +137,7 @@ pub(super) fn rotation(subject: &Subject) -> Result<Verdict, String> {
             }
             // That of another key is under way.
             Err(Refused { code: 409, .. }) => {}
-            Err(why) => return Err(why.to_string()),
+            Err(why) => return Err(why.into()),
         }
     }
     Ok(Verdict::new("none is under way", None))

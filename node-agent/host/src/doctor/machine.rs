@@ -13,11 +13,11 @@ use kontiki::PodEncryption;
 use operations::pki::Pki;
 use rustix::fs::{Mode, OFlags, statvfs};
 
-use super::{Finding, JOURNAL, RESTART, Subject, Verdict, probe};
+use super::{Finding, JOURNAL, RESTART, Skip, Subject, Verdict, probe};
 use crate::{
     config::{self, Role},
     install,
-    service::{UNIT, node_client},
+    service::{UNIT, failed, node_client},
     status::now_unix_ms,
 };
 
@@ -33,19 +33,29 @@ const SYNC_MAX: Duration = Duration::from_millis(100);
 const NFT_PROBE: &str = "add table inet t; add chain inet t c { type nat hook postrouting priority 100; }; \
                          add rule inet t c ct state new fib saddr type local masquerade";
 
-pub(super) fn config(subject: &Subject) -> Result<Verdict, String> {
+pub(super) fn config(subject: &Subject) -> Result<Verdict, Skip> {
     subject.installed()?;
-    let faults = subject.config_error.iter().flat_map(|error| error.lines());
-    let finding = |fault: &str| {
-        // It may be in one of the additions.
-        let named = fault.split([' ', ':']).find(|word| word.starts_with(config::FILE));
-        let problem = format!("The service cannot start with this configuration: {fault}");
-        Finding::new(problem, format!("sudoedit {}; kontiki config check", named.unwrap_or(config::FILE)))
+    let finding = |fault: &dyn std::error::Error, file: Option<&Path>| {
+        let problem = format!("The service cannot start with this configuration: {}", chain(fault));
+        let file = file.unwrap_or(Path::new(config::FILE)).display();
+        Finding::new(problem, format!("sudoedit {file}; kontiki config check"))
     };
-    Ok(Verdict::new(config::FILE, faults.map(finding)))
+    let findings = match &subject.config_error {
+        None => Vec::new(),
+        Some(config::Error::Invalid(faults)) => {
+            faults.iter().map(|fault| finding(fault, fault.file())).collect()
+        }
+        Some(
+            error @ (config::Error::Read { path, .. }
+            | config::Error::Syntax { path, .. }
+            | config::Error::TooLarge(path)),
+        ) => vec![finding(error, Some(path))],
+        Some(error) => vec![finding(error, None)],
+    };
+    Ok(Verdict::new(config::FILE, findings))
 }
 
-pub(super) fn kernel(subject: &Subject) -> Result<Verdict, String> {
+pub(super) fn kernel(subject: &Subject) -> Result<Verdict, Skip> {
     subject.has(Role::Agent)?;
     let has_namespace = |name: &&str| Path::new("/proc/self/ns").join(name).exists();
     let mut missing: Vec<String> = ["mnt", "net", "pid", "ipc", "uts"]
@@ -68,7 +78,7 @@ pub(super) fn kernel(subject: &Subject) -> Result<Verdict, String> {
     ))
 }
 
-pub(super) fn cgroups(subject: &Subject) -> Result<Verdict, String> {
+pub(super) fn cgroups(subject: &Subject) -> Result<Verdict, Skip> {
     subject.has(Role::Agent)?;
     let root = Path::new("/sys/fs/cgroup");
     let unified = fs::read_to_string(root.join("cgroup.controllers")).ok();
@@ -88,7 +98,7 @@ pub(super) fn cgroups(subject: &Subject) -> Result<Verdict, String> {
     Ok(Verdict::new(if unified.is_some() { "v2" } else { "v1" }, missing.map(finding)))
 }
 
-pub(super) fn programs(subject: &Subject) -> Result<Verdict, String> {
+pub(super) fn programs(subject: &Subject) -> Result<Verdict, Skip> {
     subject.has(Role::Agent)?;
     let wireguard = has_wireguard(subject).then_some(("wg", "wireguard-tools"));
     let needed: Vec<(&str, &str)> = install::NODE_BINARIES.into_iter().chain(wireguard).collect();
@@ -107,9 +117,9 @@ pub(super) fn programs(subject: &Subject) -> Result<Verdict, String> {
 }
 
 /// Devices and rules are made in a network namespace that ends with the command.
-pub(super) fn modules(subject: &Subject) -> Result<Verdict, String> {
+pub(super) fn modules(subject: &Subject) -> Result<Verdict, Skip> {
     subject.has(Role::Agent)?;
-    probe::run(&["unshare", "--net", "true"])??;
+    probe::run(&["unshare", "--net", "true"])?;
     let mut probes = vec![
         ("veth", vec!["ip", "link", "add", "probe", "type", "veth"]),
         ("nf_tables nft_ct nft_chain_nat nft_masq nft_fib_inet", vec!["nft", NFT_PROBE]),
@@ -120,11 +130,12 @@ pub(super) fn modules(subject: &Subject) -> Result<Verdict, String> {
     let (mut missing, mut tried) = (Vec::new(), vec!["overlay"]);
     for (modules, command) in probes.into_iter().filter(|(_, command)| install::has_binary(command[0])) {
         tried.extend(modules.split(' ').next());
-        if probe::run(&[&["unshare", "--net"][..], &command[..]].concat())?.is_err() {
-            missing.push(modules);
+        match probe::run(&[&["unshare", "--net"][..], &command[..]].concat()) {
+            Err(probe::Error::Exit { .. }) => missing.push(modules),
+            outcome => drop(outcome?),
         }
     }
-    let can_load = || matches!(probe::run(&["modprobe", "--dry-run", "overlay"]), Ok(Ok(_)));
+    let can_load = || probe::run(&["modprobe", "--dry-run", "overlay"]).is_ok();
     if !read("/proc/filesystems").contains("overlay") && !can_load() {
         missing.push("overlay");
     }
@@ -135,12 +146,12 @@ pub(super) fn modules(subject: &Subject) -> Result<Verdict, String> {
     Ok(Verdict::new(tried.join(", "), missing.into_iter().map(finding)))
 }
 
-pub(super) fn disk_space(subject: &Subject) -> Result<Verdict, String> {
+pub(super) fn disk_space(subject: &Subject) -> Result<Verdict, Skip> {
     let (mut seen, mut findings) = (Vec::new(), Vec::new());
     for role in subject.config.roles() {
         let wanted = subject.config.data_dir(role);
         let dir = wanted.ancestors().find(|dir| dir.exists()).unwrap_or(&wanted);
-        let disk = statvfs(dir).map_err(|why| format!("cannot look at {}: {why}", dir.display()))?;
+        let disk = statvfs(dir).map_err(|why| failed("look at", dir)(why.into()))?;
         let (free, dir) = (disk.f_bavail.saturating_mul(disk.f_frsize), dir.display());
         let eviction =
             subject.node.iter().filter(|_| role == Role::Agent).flat_map(|node| &node.eviction_hard);
@@ -183,14 +194,14 @@ fn needed_bytes<'a>(size: u64, eviction_thresholds: impl Iterator<Item = &'a str
         .fold(FREE_BYTES_MIN, u64::max)
 }
 
-pub(super) fn disk_speed(subject: &Subject) -> Result<Verdict, String> {
+pub(super) fn disk_speed(subject: &Subject) -> Result<Verdict, Skip> {
     subject.installed().and(subject.has(Role::Server))?;
     let path = subject.config.data_dir(Role::Server);
     let dir = path.display();
     let median = match median_sync(&path) {
         Ok(median) => median,
         Err(why) if matches!(why.kind(), io::ErrorKind::Unsupported | io::ErrorKind::NotFound) => {
-            return Err(format!("cannot make a temporary file in {dir}: {why}"));
+            return Err(failed("make a temporary file in", &path)(why).into());
         }
         Err(why) => {
             let remedy = format!("findmnt -T {dir}; dmesg --level err,warn | tail");
@@ -222,7 +233,7 @@ fn median_sync(dir: &Path) -> io::Result<Duration> {
     Ok(times[SYNCS / 2])
 }
 
-pub(super) fn ports(subject: &Subject) -> Result<Verdict, String> {
+pub(super) fn ports(subject: &Subject) -> Result<Verdict, Skip> {
     subject.installed()?;
     let findings = install::taken_ports(&subject.config).into_iter().map(|(port, what)| {
         Finding::new(
@@ -233,7 +244,7 @@ pub(super) fn ports(subject: &Subject) -> Result<Verdict, String> {
     Ok(Verdict::new("no other program has Kontiki's", findings))
 }
 
-pub(super) fn certificates(subject: &Subject) -> Result<Verdict, String> {
+pub(super) fn certificates(subject: &Subject) -> Result<Verdict, Skip> {
     const REJOIN: &str =
         "kontiki install --join ADDRESS --token TOKEN   # with a new token from `kontiki token create`";
     subject.installed()?;
@@ -262,20 +273,20 @@ pub(super) fn certificates(subject: &Subject) -> Result<Verdict, String> {
     }
     let (now, mut ends) = (i64::try_from(now_unix_ms() / 1000).unwrap_or(i64::MAX), Vec::new());
     for (file, remedy) in files {
-        let pem = fs::read(&file).map_err(|why| format!("cannot be read: {why}"));
-        let validity = pem.and_then(|pem| Validity::of(&pem).ok_or_else(|| "is damaged".to_owned()));
-        let problem = validity.and_then(|validity| {
-            ends.push(validity.until_s);
-            validity.check(now).map_err(|why| why.to_string())
-        });
+        let problem = match fs::read(&file).map(|pem| Validity::of(&pem)) {
+            Err(why) => Some(format!("cannot be read: {why}")),
+            Ok(None) => Some("is damaged".to_owned()),
+            Ok(Some(validity)) => {
+                ends.push(validity.until_s);
+                validity.check(now).err().map(|why| why.to_string())
+            }
+        };
         findings.extend(
-            problem
-                .err()
-                .map(|why| Finding::new(format!("The certificate {} {why}", file.display()), remedy)),
+            problem.map(|why| Finding::new(format!("The certificate {} {why}", file.display()), remedy)),
         );
     }
     if findings.is_empty() {
-        let unusable = subject.node.as_ref().and_then(|node| node_client(node).err());
+        let unusable = subject.node.as_ref().and_then(|node| node_client(node).err()).map(|why| chain(&why));
         findings
             .extend(unusable.map(|why| Finding::new(format!("The node's key is not usable: {why}"), REJOIN)));
     }
@@ -286,11 +297,11 @@ pub(super) fn certificates(subject: &Subject) -> Result<Verdict, String> {
     ))
 }
 
-pub(super) fn service(subject: &Subject) -> Result<Verdict, String> {
+pub(super) fn service(subject: &Subject) -> Result<Verdict, Skip> {
     subject.installed()?;
     let mut findings = Vec::new();
     // Another service manager may run it.
-    if let Ok(Ok(unit)) = probe::run(&["systemctl", "show", "--property=ActiveState,UnitFileState", UNIT]) {
+    if let Ok(unit) = probe::run(&["systemctl", "show", "--property=ActiveState,UnitFileState", UNIT]) {
         let has = |wanted: &str| unit.lines().any(|line| line == wanted);
         if has("UnitFileState=disabled") {
             findings.push(Finding::new("The service does not start at boot", "systemctl enable kontiki"));

@@ -18,7 +18,7 @@ mod network;
 mod probe;
 
 use std::{
-    fmt,
+    fmt, io,
     path::Path,
     sync::{Arc, OnceLock, mpsc},
     thread,
@@ -42,8 +42,52 @@ const JOURNAL: &str = "journalctl --unit kontiki --lines 50";
 /// The command that starts the server and the agent anew. Containers go on.
 const RESTART: &str = "systemctl restart kontiki";
 
-/// The error says why the check does not apply, or could not be made.
-type Check = fn(&Subject) -> Result<Verdict, String>;
+/// Why a check does not apply, or could not be made.
+#[derive(Debug, thiserror::Error)]
+enum Skip {
+    #[error(transparent)]
+    Cached(Arc<Self>),
+    #[error(transparent)]
+    Probe(#[from] probe::Error),
+    #[error(transparent)]
+    Access(#[from] service::ProbeError),
+    #[error(transparent)]
+    Request(#[from] operations::http::Error),
+    #[error("{}", errors.join("; "))]
+    Status { errors: Vec<String> },
+    #[error("Kontiki is not installed here")]
+    NotInstalled,
+    #[error("this machine runs no {0}")]
+    NoRole(Role),
+    #[error("the node has not joined")]
+    NotJoined,
+    #[error("no server is ready")]
+    NoServer,
+    #[error("this server has made none yet")]
+    NoBackup,
+    #[error("no server says its time")]
+    NoServerTime,
+    #[error("no other node is ready")]
+    NoOtherNode,
+    #[error("the pods of no other node are reached")]
+    NoPodReached,
+    #[error("{summary}")]
+    BehindNat { summary: String },
+    #[error("the pod network is that of another container runtime")]
+    ExternalNetwork,
+    #[error("another container runtime pulls the images")]
+    ExternalPulls,
+    #[error("the built-in DNS is disabled")]
+    DnsDisabled,
+    #[error("cannot send {0}")]
+    Send(&'static str, #[source] io::Error),
+    #[error(transparent)]
+    File(#[from] kontiki::FileError),
+    #[error("no mirror is set, and Docker Hub is not reached")]
+    Offline(#[source] probe::Error),
+}
+
+type Check = fn(&Subject) -> Result<Verdict, Skip>;
 
 /// Causes come before their effects, so the first finding is the one to begin with.
 const CHECKS: [(&str, Check); 21] = [
@@ -73,7 +117,7 @@ const CHECKS: [(&str, Check); 21] = [
 /// What the checks have found. It is displayed with one line for each, and two for each finding.
 pub struct Report {
     subject: Arc<Subject>,
-    checks: Vec<(&'static str, Result<Verdict, String>)>,
+    checks: Vec<(&'static str, Result<Verdict, Skip>)>,
 }
 
 /// Runs all checks, as root. `flags` are the keys that the configuration may have. Blocks.
@@ -95,7 +139,7 @@ impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (name, verdict) in &self.checks {
             match verdict {
-                Err(why) => writeln!(f, "skip  {name:<14}{why}")?,
+                Err(why) => writeln!(f, "skip  {name:<14}{}", chain(why))?,
                 Ok(verdict) if verdict.findings.is_empty() => {
                     writeln!(f, "ok    {name:<14}{}", verdict.seen)?
                 }
@@ -114,7 +158,7 @@ fn run(
     subject: &Arc<Subject>,
     checks: &[(&'static str, Check)],
     bound: Duration,
-) -> Vec<(&'static str, Result<Verdict, String>)> {
+) -> Vec<(&'static str, Result<Verdict, Skip>)> {
     let deadline = Instant::now() + bound;
     let mut started = Vec::new();
     for &(name, check) in checks {
@@ -173,12 +217,12 @@ impl Finding {
 struct Subject {
     config: Config,
     /// What is wrong with the configuration.
-    config_error: Option<String>,
+    config_error: Option<config::Error>,
     is_installed: bool,
     /// The options of its agent, once that has joined.
     node: Option<agent::Options>,
-    status: OnceLock<Result<Status, String>>,
-    paths: OnceLock<Result<Vec<network::PodPath>, String>>,
+    status: OnceLock<Result<Status, Arc<Skip>>>,
+    paths: OnceLock<Result<Vec<network::PodPath>, Arc<Skip>>>,
 }
 
 impl Subject {
@@ -192,35 +236,39 @@ impl Subject {
         };
         let is_installed = Path::new(config::FILE).exists();
         let node = service::node_options(&config).ok().filter(|_| is_installed && config.has(Role::Agent));
-        let config_error = config_error.map(|why| chain(&why));
         Self { config, config_error, is_installed, node, ..Self::default() }
     }
 
-    fn installed(&self) -> Result<(), String> {
-        if self.is_installed { Ok(()) } else { Err("Kontiki is not installed here".to_owned()) }
+    fn installed(&self) -> Result<(), Skip> {
+        if self.is_installed { Ok(()) } else { Err(Skip::NotInstalled) }
     }
 
-    fn has(&self, role: Role) -> Result<(), String> {
-        if self.config.has(role) { Ok(()) } else { Err(format!("this machine runs no {role}")) }
+    fn has(&self, role: Role) -> Result<(), Skip> {
+        if self.config.has(role) { Ok(()) } else { Err(Skip::NoRole(role)) }
     }
 
-    fn node(&self) -> Result<&agent::Options, String> {
+    fn node(&self) -> Result<&agent::Options, Skip> {
         self.installed().and(self.has(Role::Agent))?;
-        self.node.as_ref().ok_or_else(|| "the node has not joined".to_owned())
+        self.node.as_ref().ok_or(Skip::NotJoined)
     }
 
-    fn status(&self) -> Result<&Status, String> {
+    fn status(&self) -> Result<&Status, Skip> {
         self.installed()?;
-        self.status
-            .get_or_init(|| probe::wait(status::of_machine(&self.config)))
-            .as_ref()
-            .map_err(String::clone)
+        cached(&self.status, || Ok(probe::wait(status::of_machine(&self.config))?))
     }
 
     /// The address of a server that is ready.
-    fn api(&self) -> Result<&str, String> {
-        self.status()?.api.as_deref().ok_or_else(|| "no server is ready".to_owned())
+    fn api(&self) -> Result<&str, Skip> {
+        self.status()?.api.as_deref().ok_or(Skip::NoServer)
     }
+}
+
+/// Computes a result that several checks share.
+fn cached<T>(
+    cell: &OnceLock<Result<T, Arc<Skip>>>,
+    compute: impl FnOnce() -> Result<T, Skip>,
+) -> Result<&T, Skip> {
+    cell.get_or_init(|| compute().map_err(Arc::new)).as_ref().map_err(|why| Skip::Cached(Arc::clone(why)))
 }
 
 /// Stands in for a configuration that cannot be read, so that the other checks still apply to the right roles.
@@ -245,7 +293,7 @@ mod tests {
                 }
             }),
             ("fine", |_| Ok(Verdict::new("seen", None))),
-            ("skipped", |_| Err("why".to_owned())),
+            ("skipped", |_| Err(Skip::NoServer)),
             ("broken", |_| Ok(Verdict::new("", [Finding::new("it is\nbroken", "mend")]))),
         ];
         let subject = Arc::new(Subject::default());
@@ -256,7 +304,7 @@ mod tests {
         assert!(lines[0].starts_with("FAIL  hangs         The check has not finished"), "{text}");
         let rest = [
             "ok    fine          seen",
-            "skip  skipped       why",
+            "skip  skipped       no server is ready",
             "FAIL  broken        It is; broken.",
             "$ mend",
         ];

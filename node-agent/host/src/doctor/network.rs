@@ -7,6 +7,7 @@ use std::{
     path::PathBuf,
 };
 
+use client::error::chain;
 use http::Uri;
 use jiff::{Timestamp, fmt::rfc2822::DateTimeParser};
 use kontiki::{Component, PodEncryption, agent};
@@ -17,7 +18,7 @@ use network::{
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::{Finding, RESTART, Subject, Verdict, probe};
+use super::{Finding, RESTART, Skip, Subject, Verdict, probe};
 use crate::{
     config::Role,
     status::{Node, State},
@@ -32,7 +33,7 @@ const SMALL_BYTES: usize = 84;
 /// Where images without a registry in their name come from.
 const DOCKER_HUB: &str = "registry-1.docker.io";
 
-pub(super) fn firewall(subject: &Subject) -> Result<Verdict, String> {
+pub(super) fn firewall(subject: &Subject) -> Result<Verdict, Skip> {
     let node = subject.node()?;
     let needs = Needs {
         ranges: node.cluster_cidr.iter().collect(),
@@ -60,7 +61,7 @@ pub(super) fn firewall(subject: &Subject) -> Result<Verdict, String> {
     Ok(Verdict::new("forwarding is on; no Docker, ufw or firewalld is in the way", findings))
 }
 
-pub(super) fn clock(subject: &Subject) -> Result<Verdict, String> {
+pub(super) fn clock(subject: &Subject) -> Result<Verdict, Skip> {
     let servers =
         subject.status()?.servers.iter().filter(|server| !matches!(server.state, State::Unreachable(_)));
     let addresses: Vec<&str> = servers.map(|server| server.address.as_str()).collect();
@@ -71,7 +72,7 @@ pub(super) fn clock(subject: &Subject) -> Result<Verdict, String> {
         Some((skew(before, theirs.as_second(), Timestamp::now().as_second()), address.to_string()))
     });
     let worst = skews.into_iter().flatten().max_by_key(|(skew, _)| skew.abs());
-    let (skew, address) = worst.ok_or("no server says its time")?;
+    let (skew, address) = worst.ok_or(Skip::NoServerTime)?;
     let finding = (skew.abs() > SKEW_MAX_S).then(|| {
         let side = if skew > 0 { "ahead of" } else { "behind" };
         let problem = format!("This machine's clock is {} s {side} that of the server {address}", skew.abs());
@@ -104,7 +105,7 @@ enum Reach {
     Unknown,
 }
 
-pub(super) fn pods(subject: &Subject) -> Result<Verdict, String> {
+pub(super) fn pods(subject: &Subject) -> Result<Verdict, Skip> {
     let (paths, port) = (paths(subject)?, tunnel_port(subject.node()?));
     let findings =
         paths.iter().filter(|path| path.reach == Reach::Blocked).map(|PodPath { node, device, .. }| {
@@ -128,10 +129,14 @@ pub(super) fn pods(subject: &Subject) -> Result<Verdict, String> {
             unknown.join(", ")
         );
     }
-    if unknown.len() == paths.len() { Err(seen) } else { Ok(Verdict::new(seen, findings)) }
+    if unknown.len() == paths.len() {
+        Err(Skip::BehindNat { summary: seen })
+    } else {
+        Ok(Verdict::new(seen, findings))
+    }
 }
 
-pub(super) fn mtu(subject: &Subject) -> Result<Verdict, String> {
+pub(super) fn mtu(subject: &Subject) -> Result<Verdict, Skip> {
     let paths = paths(subject)?;
     let findings = paths.iter().filter(|path| path.reach == Reach::OnlySmallPackets).map(|PodPath { node, device, mtu, .. }| {
         let problem = format!("Small packets reach the pods of {node}, but those of {mtu} bytes, the MTU of {device}, are lost");
@@ -139,29 +144,29 @@ pub(super) fn mtu(subject: &Subject) -> Result<Verdict, String> {
     });
     let findings: Vec<Finding> = findings.collect();
     match paths.iter().filter(|path| path.reach == Reach::Everything).map(|path| path.mtu).min() {
-        None if findings.is_empty() => Err("the pods of no other node are reached".to_owned()),
+        None if findings.is_empty() => Err(Skip::NoPodReached),
         mtu => {
             Ok(Verdict::new(format!("packets of {} bytes get through", mtu.unwrap_or_default()), findings))
         }
     }
 }
 
-fn paths(subject: &Subject) -> Result<&[PodPath], String> {
-    subject.paths.get_or_init(|| try_paths(subject)).as_deref().map_err(String::clone)
+fn paths(subject: &Subject) -> Result<&[PodPath], Skip> {
+    super::cached(&subject.paths, || try_paths(subject)).map(Vec::as_slice)
 }
 
-fn try_paths(subject: &Subject) -> Result<Vec<PodPath>, String> {
+fn try_paths(subject: &Subject) -> Result<Vec<PodPath>, Skip> {
     let own = subject.node()?;
     if own.container_runtime_endpoint.is_some() {
-        return Err("the pod network is that of another container runtime".to_owned());
+        return Err(Skip::ExternalNetwork);
     }
     subject.api()?;
     let status = subject.status()?;
-    let nodes = status.nodes.as_ref().ok_or_else(|| status.errors.join("; "))?;
+    let nodes = status.nodes.as_ref().ok_or_else(|| Skip::Status { errors: status.errors.clone() })?;
     let others: Vec<&Node> =
         nodes.iter().filter(|node| node.ready && node.name != own.name).take(TARGETS_MAX).collect();
     if others.is_empty() {
-        return Err("no other node is ready".to_owned());
+        return Err(Skip::NoOtherNode);
     }
     let mut servers = status.servers.iter().filter_map(|server| server.address.parse::<SocketAddr>().ok());
     let is_beside_server = subject.config.has(Role::Server) || servers.any(|server| is_on_link(server.ip()));
@@ -170,7 +175,7 @@ fn try_paths(subject: &Subject) -> Result<Vec<PodPath>, String> {
 }
 
 /// The first address of a pod CIDR is the node's end of every pod's link. It takes the same way as a pod's, and no NetworkPolicy covers it.
-fn try_path(own: IpAddr, is_beside_server: bool, node: &Node) -> Result<Option<PodPath>, String> {
+fn try_path(own: IpAddr, is_beside_server: bool, node: &Node) -> Result<Option<PodPath>, Skip> {
     let Some(cidr) = node.pod_cidr else { return Ok(None) };
     let gateway = cidr.hosts().find(|host| *host != cidr.network());
     let address = node.addresses.iter().copied().find(|address| address.is_ipv4() == cidr.addr().is_ipv4());
@@ -182,11 +187,10 @@ fn try_path(own: IpAddr, is_beside_server: bool, node: &Node) -> Result<Option<P
     let mtu =
         ip(&["link", "show", "dev", &device]).and_then(|link| usize::try_from(link["mtu"].as_u64()?).ok());
     let mtu = mtu.unwrap_or(SMALL_BYTES);
-    let ping = |to: IpAddr, bytes: usize| {
-        probe::ping(to, address, bytes).map_err(|why| format!("cannot send ICMP: {why}"))
-    };
+    let ping =
+        |to: IpAddr, bytes: usize| probe::ping(to, address, bytes).map_err(|why| Skip::Send("ICMP", why));
     let answers = probe::each(&[gateway, address], |to| ping(*to, SMALL_BYTES));
-    let answers = answers.into_iter().collect::<Result<Vec<bool>, String>>()?;
+    let answers = answers.into_iter().collect::<Result<Vec<bool>, Skip>>()?;
     let reach = if answers[0] {
         if ping(gateway, mtu)? { Reach::Everything } else { Reach::OnlySmallPackets }
     } else if answers[1] && (is_on_link(address) || !may_be_behind_nat(own, address, is_beside_server)) {
@@ -213,7 +217,7 @@ fn is_on_link(address: IpAddr) -> bool {
 
 /// The first object that `ip` shows.
 fn ip(arguments: &[&str]) -> Option<Value> {
-    let output = probe::run(&[&["ip", "-json"][..], arguments].concat()).ok()?.ok()?;
+    let output = probe::run(&[&["ip", "-json"][..], arguments].concat()).ok()?;
     serde_json::from_str::<Vec<Value>>(&output).ok()?.into_iter().next()
 }
 
@@ -221,10 +225,10 @@ fn tunnel_port(node: &agent::Options) -> u16 {
     if node.pod_encryption == Some(PodEncryption::WireGuard) { WIREGUARD_PORT } else { VXLAN_PORT }
 }
 
-pub(super) fn dns(subject: &Subject) -> Result<Verdict, String> {
+pub(super) fn dns(subject: &Subject) -> Result<Verdict, Skip> {
     let node = subject.node()?;
     if node.disable.contains(&Component::Dns) {
-        return Err("the built-in DNS is disabled".to_owned());
+        return Err(Skip::DnsDisabled);
     }
     let (server, name) =
         (kontiki::ranges::dns_address(node.service_cidr), format!("kubernetes.default.svc.{}", node.domain));
@@ -239,7 +243,7 @@ pub(super) fn dns(subject: &Subject) -> Result<Verdict, String> {
         .and_then(|socket| {
             probe::exchange(&socket, (server, 53), &query, |_, answer| answer.starts_with(b"KT"))
         })
-        .map_err(|why| format!("cannot send a query: {why}"))?;
+        .map_err(|why| Skip::Send("a query", why))?;
     let finding = match answer.as_deref() {
         // No error, and at least one record.
         Some([_, _, _, code, _, _, _, 1..=u8::MAX, ..]) if code.trailing_zeros() >= 4 => None,
@@ -270,10 +274,10 @@ pub(super) fn registries_file(node: &agent::Options) -> Option<PathBuf> {
 }
 
 /// A mirror that was configured must answer. Docker Hub need not: a cluster may have no Internet.
-pub(super) fn registry(subject: &Subject) -> Result<Verdict, String> {
+pub(super) fn registry(subject: &Subject) -> Result<Verdict, Skip> {
     let node = subject.node()?;
     if node.container_runtime_endpoint.is_some() {
-        return Err("another container runtime pulls the images".to_owned());
+        return Err(Skip::ExternalPulls);
     }
     let (mut mirrors, mut remedy) = (BTreeSet::new(), String::new());
     if let Some(file) = registries_file(node) {
@@ -295,27 +299,26 @@ pub(super) fn registry(subject: &Subject) -> Result<Verdict, String> {
         let (name, remedy) = (host(proxy), "kontiki install --https-proxy URL --http-proxy URL");
         let silent = probe::get(proxy, "/")
             .err()
-            .map(|why| Finding::new(format!("The proxy {name} does not answer: {why}"), remedy));
+            .map(|why| Finding::new(format!("The proxy {name} does not answer: {}", chain(&why)), remedy));
         return Ok(Verdict::new(
             format!("the proxy {name} answers; registries behind it were not tried"),
             silent,
         ));
     }
     let ask = |registry: &Uri| match probe::get(registry, "/v2/")?.status {
-        status if status.is_server_error() => Err(status.to_string()),
-        _ => Ok::<(), String>(()),
+        status if status.is_server_error() => Err(probe::Error::Status(status)),
+        _ => Ok(()),
     };
     let mirrors: Vec<Uri> = mirrors.iter().filter_map(|text| url(text, "https")).take(TARGETS_MAX).collect();
     if mirrors.is_empty() {
-        ask(&Uri::from_static(DOCKER_HUB))
-            .map_err(|why| format!("no mirror is set, and Docker Hub is not reached: {why}"))?;
+        ask(&Uri::from_static(DOCKER_HUB)).map_err(Skip::Offline)?;
         return Ok(Verdict::new("Docker Hub answers", None));
     }
     let findings = mirrors.iter().zip(probe::each(&mirrors, ask)).filter_map(|(mirror, answer)| {
         let problem = format!(
             "The registry {} does not work ({}): start it, or name another",
             host(mirror),
-            answer.err()?
+            chain(&answer.err()?)
         );
         Some(Finding::new(problem, remedy.as_str()))
     });

@@ -13,7 +13,10 @@ use http::Uri;
 use http_client::{Answer, Stream, tls::Trust};
 use rustix::net::{AddressFamily, SocketType, ipproto, socket};
 use tokio::{net::TcpStream, process::Command, runtime::Builder, time::timeout};
-use tokio_rustls::{TlsConnector, rustls::pki_types::ServerName};
+use tokio_rustls::{
+    TlsConnector,
+    rustls::pki_types::{InvalidDnsNameError, ServerName},
+};
 
 use crate::install::SERVICE_PATH;
 
@@ -30,8 +33,31 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(1100);
 /// Room for any datagram.
 const DATAGRAM_BYTES_MAX: usize = 65_535;
 
-pub(super) fn wait<T>(future: impl Future<Output = T>) -> Result<T, String> {
-    let runtime = Builder::new_current_thread().enable_all().build().map_err(|why| why.to_string())?;
+/// Why a probe failed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Error {
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error(transparent)]
+    Name(#[from] InvalidDnsNameError),
+    #[error(transparent)]
+    Request(#[from] http::Error),
+    #[error(transparent)]
+    Exchange(http_client::BoxError),
+    #[error("{0}")]
+    Status(http::StatusCode),
+    #[error("no answer in time")]
+    Timeout,
+    #[error("`{program}` has not ended in time")]
+    CommandTimeout { program: String },
+    #[error("cannot run `{program}`")]
+    Spawn { program: String, source: io::Error },
+    #[error("{stderr}")]
+    Exit { stderr: String },
+}
+
+pub(super) fn wait<T>(future: impl Future<Output = T>) -> Result<T, Error> {
+    let runtime = Builder::new_current_thread().enable_all().build()?;
     let done = runtime.block_on(Box::pin(future));
     // The lookup of a name may still wait for a DNS server.
     runtime.shutdown_background();
@@ -47,40 +73,45 @@ pub(super) fn each<T: Sync, R: Send>(items: &[T], attempt: impl Fn(&T) -> R + Sy
     })
 }
 
-/// The output of a program of the service's `PATH`, or its complaint. The outer error says that it could not be run.
-pub(super) fn run(command: &[&str]) -> Result<Result<String, String>, String> {
+/// The output of a program of the service's `PATH`.
+pub(super) fn run(command: &[&str]) -> Result<String, Error> {
     let ended = wait(async {
         let mut child = Command::new(command[0]);
         child.args(&command[1..]).env("PATH", SERVICE_PATH.join(":")).env("LC_ALL", "C");
         timeout(COMMAND_TIMEOUT, child.stdin(Stdio::null()).kill_on_drop(true).output()).await
     })?;
-    let ended = ended.map_err(|_| format!("`{}` has not ended in time", command[0]))?;
-    let ended = ended.map_err(|why| format!("cannot run `{}`: {why}", command[0]))?;
+    let ended = ended.map_err(|_| Error::CommandTimeout { program: command[0].to_owned() })?;
+    let ended = ended.map_err(|source| Error::Spawn { program: command[0].to_owned(), source })?;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
-    Ok(if ended.status.success() { Ok(text(&ended.stdout)) } else { Err(text(&ended.stderr)) })
+    if ended.status.success() {
+        Ok(text(&ended.stdout))
+    } else {
+        Err(Error::Exit { stderr: text(&ended.stderr) })
+    }
 }
 
 /// A GET without credentials. The certificate is not verified, so that this works with a wrong clock too.
-pub(super) fn get(url: &Uri, path: &str) -> Result<Answer, String> {
+pub(super) fn get(url: &Uri, path: &str) -> Result<Answer, Error> {
     let (host, is_plain) = (url.host().unwrap_or_default(), url.scheme_str() == Some("http"));
     let port = url.port_u16().unwrap_or(if is_plain { 80 } else { 443 });
     let address = format!("{host}:{port}");
     let ask = async {
-        let tcp = TcpStream::connect(address.as_str()).await.map_err(|why| why.to_string())?;
+        let tcp = TcpStream::connect(address.as_str()).await?;
         let stream: Box<dyn Stream> = if is_plain {
             Box::new(tcp)
         } else {
             let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned());
             let connector = TlsConnector::from(Arc::new(Trust::insecure().anonymous()));
-            let tls = connector.connect(name.map_err(|why| why.to_string())?, tcp).await;
-            Box::new(tls.map_err(|why| why.to_string())?)
+            Box::new(connector.connect(name?, tcp).await?)
         };
-        let request = http::Request::get(path).header("host", address.as_str()).body(Vec::<u8>::new().into());
-        let request = request.map_err(|why| why.to_string())?;
-        http_client::exchange(stream, request, BODY_BYTES_MAX).await.map_err(|why| why.to_string())
+        let request =
+            http::Request::get(path).header("host", address.as_str()).body(Vec::<u8>::new().into())?;
+        http_client::exchange(stream, request, BODY_BYTES_MAX)
+            .await
+            .map_err(|why| Error::Exchange(why.into()))
     };
     let ask = Box::pin(ask);
-    wait(async { timeout(REQUEST_TIMEOUT, ask).await })?.map_err(|_| "no answer in time".to_owned())?
+    wait(async { timeout(REQUEST_TIMEOUT, ask).await })?.map_err(|_| Error::Timeout)?
 }
 
 /// Whether an ICMP echo request of this size, with its headers, gets through. An answer of `via` that there is no such host also

@@ -91,9 +91,8 @@ pub(crate) fn issue(config: &Config) -> Result<(), Error> {
     let _lock =
         fs::File::open(Path::new(KUBECONFIG).with_file_name("")).and_then(|dir| dir.lock().map(|()| dir));
     let server = ("kontiki".to_owned(), format!("https://127.0.0.1:{}", config.api_port()));
-    let text =
-        Pki::load(&config.data_dir(Role::Server).join("pki")).and_then(|pki| pki.admin_kubeconfig(&[server]));
-    let text = text.map_err(|why| Error::Refused(chain(&why)))?;
+    let text = Pki::load(&config.data_dir(Role::Server).join("pki"))
+        .and_then(|pki| pki.admin_kubeconfig(&[server]))?;
     Ok(write_private(Path::new(KUBECONFIG), text.as_bytes())?)
 }
 

@@ -5,7 +5,7 @@ use std::{
     path::Path,
 };
 
-use super::Error;
+use super::{Error, Obstacle};
 use crate::{
     config::{Config, Role},
     service::{self, STORE_ADDRESS},
@@ -23,37 +23,30 @@ pub fn require_root() -> Result<(), Error> {
     if rustix::process::geteuid().is_root() {
         return Ok(());
     }
-    Err(Error::Refused("this needs root: run it with sudo".to_owned()))
+    Err(Error::NotRoot)
 }
 
 /// Says all that keeps this machine from running with this configuration.
 pub fn check(config: &Config) -> Result<(), Error> {
     require_root()?;
     if !Path::new("/run/systemd/system").exists() {
-        return Err(Error::Refused(
-            "this machine does not run systemd: write /etc/kontiki/config.yaml, copy the binary to /usr/local/bin, and have your \
-             service manager start `kontiki run`"
-                .to_owned(),
-        ));
+        return Err(Error::NoSystemd);
     }
     let mut faults = Vec::new();
     if config.has(Role::Agent) {
         for (binary, package) in NODE_BINARIES {
             if !has_binary(binary) {
-                faults.push(format!("a node needs `{binary}`: install the package {package}"));
+                faults.push(Obstacle::MissingBinary { binary, package });
             }
         }
     }
-    for (port, what) in taken_ports(config) {
-        faults.push(format!("port {port}, for {what}, is in use: `ss -tlnp sport = {port}` shows by whom"));
+    for (port, purpose) in taken_ports(config) {
+        faults.push(Obstacle::PortInUse { port, purpose });
     }
     if faults.is_empty() {
         return Ok(());
     }
-    Err(Error::Refused(format!(
-        "this machine is not ready, and nothing was changed:\n  {}",
-        faults.join("\n  ")
-    )))
+    Err(Error::Preflight(faults))
 }
 
 /// Whether the service finds a program.

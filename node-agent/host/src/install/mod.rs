@@ -2,6 +2,7 @@
 //!
 //! Every step can be repeated, so a command that was interrupted is simply run again.
 
+mod error;
 mod kubeconfig;
 mod machine;
 mod uninstall;
@@ -15,6 +16,8 @@ use std::{
 };
 
 use async_recursion::async_recursion as boxed;
+use client::error::chain;
+pub use error::{Error, Obstacle};
 use k8s_openapi::api::core::v1::Node;
 pub(crate) use kubeconfig::issue as issue_kubeconfig;
 pub use kubeconfig::{renew_kubeconfig, write_kubeconfig};
@@ -25,7 +28,7 @@ use operations::{
     join::{Admin, Token},
 };
 use serde_json::json;
-pub use uninstall::{Consent, LEFT, uninstall};
+pub use uninstall::{Consent, LEFT, QuorumError, Refusal, uninstall};
 
 use crate::{
     config::{self, Config, Role},
@@ -48,23 +51,6 @@ const EXITS_MAX: u32 = 2;
 /// Lines of the log in an error.
 const LOG_LINES: &str = "15";
 
-/// Why a machine cannot be installed or uninstalled.
-#[derive(Debug, thiserror::Error)]
-pub enum Error {
-    /// The configuration.
-    #[error(transparent)]
-    Config(#[from] config::Error),
-    /// A file of this machine.
-    #[error(transparent)]
-    File(#[from] kontiki::FileError),
-    /// The cluster.
-    #[error(transparent)]
-    Cluster(#[from] operations::join::Error),
-    /// What is in the way, and what to do about it.
-    #[error("{0}")]
-    Refused(String),
-}
-
 /// The configuration that [`write`](write()) would leave. Changes nothing.
 pub fn preview(settings: &Config) -> Result<Config, Error> {
     let file = Path::new(config::FILE);
@@ -73,8 +59,8 @@ pub fn preview(settings: &Config) -> Result<Config, Error> {
         config.origin(key).is_some_and(|origin| origin != file) && config.get(key) != Some(*value)
     });
     if let Some((key, _)) = overridden {
-        let addition = config.origin(key).unwrap_or(file).display();
-        return Err(Error::Refused(format!("{addition} sets `{key}` too, and would win: change it there")));
+        let file = config.origin(key).unwrap_or(file).to_owned();
+        return Err(Error::Overridden { key: key.to_owned(), file });
     }
     // So that a fault in one of these is not blamed on the file.
     for (key, value) in settings.iter().filter(|(_, value)| !value.is_null()) {
@@ -88,54 +74,41 @@ pub fn complete(mut settings: Config) -> Result<Config, Error> {
     let (before, after) = (Config::load()?, preview(&settings)?);
     let (server_dir, agent_dir) = (before.data_dir(Role::Server), before.data_dir(Role::Agent));
     let (is_server, is_node) = (server_dir.join("store").exists(), agent_dir.join("joined.json").exists());
-    let refuse = |why: &str| Err(Error::Refused(why.to_owned()));
     let is_founder = is_server && !server_dir.join("joined.json").exists();
     if is_founder && settings.get("token").is_some() {
-        return refuse(
-            "this machine is the first server of a cluster; to join another, run `kontiki uninstall` first",
-        );
+        return Err(Error::FirstServer);
     }
     if let Some(token) = settings.text("token").filter(|token| before.text("token").as_ref() != Some(token)) {
         let token: Token = token.parse()?;
         if after.get("join").is_none() {
-            return refuse(
-                "--token needs --join; `kontiki token create` on a server prints the whole command",
-            );
+            return Err(Error::MissingFlag { given: "token", missing: "join" });
         }
         let keys = if is_server { &server_dir } else { &agent_dir }.join("pki");
         if (is_server || is_node) && fs::read_to_string(keys.join("ca.crt")).is_ok_and(|ca| !token.is_of(&ca))
         {
-            return refuse(
-                "this machine has joined a cluster with another CA than the token's; to join anew, run `kontiki uninstall` first",
-            );
+            return Err(Error::OtherCluster);
         }
     }
     let has_service = Path::new(UNIT_DIR).join(UNIT).exists() && Path::new(BINARY).exists();
     if (is_server || is_node) && has_service && !is_running() && !is_installed_binary() {
         // It may be that of an old package, which cannot read the data.
-        return refuse(&format!(
-            "this binary is not the service's: run `{BINARY} install`. `kontiki upgrade` changes the binary"
-        ));
+        return Err(Error::OtherBinary);
     }
     if is_server && !after.has(Role::Server) {
-        return refuse("this machine is a server: add --server, or run `kontiki uninstall` first");
+        return Err(Error::IsServer);
     }
     if is_node && !after.has(Role::Agent) {
-        return refuse("this machine is a node: `kontiki leave --node` removes it before --no-node");
+        return Err(Error::IsNode);
     }
     if is_node && !is_server && after.get("join").is_none() {
-        return refuse("this machine is a node of a cluster: name one of its servers with --join");
+        return Err(Error::NodeWithoutServer);
     }
     if !is_server && !is_node && after.get("join").is_some() && after.get("token").is_none() {
-        return refuse("--join needs --token; `kontiki token create` on a server prints the whole command");
+        return Err(Error::MissingFlag { given: "join", missing: "token" });
     }
     for (role, has_data) in [(Role::Server, is_server), (Role::Agent, is_node)] {
         if has_data && after.data_dir(role) != before.data_dir(role) {
-            let dir = before.data_dir(role);
-            return refuse(&format!(
-                "the {role} has its data in {}, which would be left behind",
-                dir.display()
-            ));
+            return Err(Error::DataDirChanged(role, before.data_dir(role)));
         }
     }
     let is_new = !Role::ALL
@@ -145,10 +118,7 @@ pub fn complete(mut settings: Config) -> Result<Config, Error> {
         && settings.get("name").is_some()
         && before.get("name").is_some_and(|name| Some(name) != after.get("name"))
     {
-        return refuse(&format!(
-            "this machine is known as {}: to rename it, run `kontiki uninstall` first",
-            before.name()
-        ));
+        return Err(Error::Renamed { name: before.name() });
     }
     if is_new && after.get("name").is_none() {
         // The host name may change.
@@ -286,13 +256,15 @@ pub async fn wait(config: &Config, progress: &(dyn Fn(&str) + Sync)) -> Result<(
             exits += u32::from(has_ended && !had_ended);
             had_ended = has_ended;
             if exits >= EXITS_MAX || began.elapsed() > READY_TIMEOUT {
-                let log =
-                    if has_ended { String::new() } else { format!("\n\nThe log ends with:\n{}", log_tail()) };
-                return Err(Error::Refused(format!("{why}{log}")));
+                return Err(if has_ended {
+                    why.into()
+                } else {
+                    Error::StartTimeout { health: why, log: log_tail() }
+                });
             }
             if explained.elapsed() > PROGRESS_INTERVAL {
                 explained = Instant::now();
-                progress(&why);
+                progress(&chain(&why));
             }
             tokio::time::sleep(READY_POLL).await;
         }
@@ -330,7 +302,7 @@ fn edited(settings: &Config) -> Result<String, Error> {
 
 fn log_tail() -> String {
     let arguments = ["--unit", UNIT, "--lines", LOG_LINES, "--output=cat", "--no-pager"];
-    output("journalctl", &arguments).unwrap_or_else(|why| why.to_string())
+    output("journalctl", &arguments).unwrap_or_else(|why| chain(&why))
 }
 
 fn systemctl(arguments: &[&str]) -> Result<String, Error> {
@@ -338,11 +310,12 @@ fn systemctl(arguments: &[&str]) -> Result<String, Error> {
 }
 
 fn output(binary: &str, arguments: &[&str]) -> Result<String, Error> {
-    let refused = |why: &str| Error::Refused(format!("{binary} {} failed: {why}", arguments.join(" ")));
+    let command = || format!("{binary} {}", arguments.join(" "));
     let ended = Command::new(binary).args(arguments).stdin(Stdio::null()).output();
-    let ended = ended.map_err(|why| refused(&why.to_string()))?;
+    let ended = ended.map_err(|source| Error::Spawn { command: command(), source })?;
     if !ended.status.success() {
-        return Err(refused(String::from_utf8_lossy(&ended.stderr).trim()));
+        let stderr = String::from_utf8_lossy(&ended.stderr).trim().to_owned();
+        return Err(Error::Command { command: command(), stderr });
     }
     Ok(String::from_utf8_lossy(&ended.stdout).into_owned())
 }

@@ -29,6 +29,58 @@ const UPGRADE_DIR: &str = "/var/lib/kontiki-upgrade";
 /// Longest wait for this machine's server to list the members, and for a connection to another.
 const ASK_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Why `uninstall` does not continue.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum Refusal {
+    #[error("nothing is installed: there is no {}", config::FILE)]
+    NotInstalled,
+    #[error(
+        "this machine does not run systemd: run `kontiki leave`, stop `kontiki run`, and delete the files"
+    )]
+    NoSystemd,
+    #[error(
+        "{0} holds local persistent volumes, of which there is no other copy. To delete them, add --delete-volumes"
+    )]
+    Volumes(PathBuf),
+    #[error("no server can be reached. To remove this machine anyway, add --force")]
+    NoServer,
+    #[error("{}\nIf the cluster is gone, add --force.", chain(.0))]
+    NodeCannotLeave(Box<operations::join::Error>),
+    #[error(
+        "this is the last server: all data of the cluster would be lost, with the backups in its data directory. To delete the \
+         cluster, add --delete-cluster"
+    )]
+    LastServer,
+    #[error(
+        "only {reachable} of the {others} other servers can be reached, so the cluster has no majority. Start them, or go on \
+         without them by `kontiki restore --from-survivor`. To delete this server's data, which may be the last copy, add --force"
+    )]
+    MajorityLost { others: usize, reachable: usize },
+    #[error(
+        "only {reachable} of the {others} other servers can be reached, which is no majority: the cluster would stop. Start the \
+         others, or remove those that are lost with `kontiki leave --server NAME`"
+    )]
+    MajorityAtRisk { others: usize, reachable: usize },
+    #[error("this machine's server cannot leave the cluster: {}\nStart it with `systemctl start kontiki`. To delete its data anyway, \
+         which may be the last copy, add --force", chain(.0))]
+    ServerCannotLeave(QuorumError),
+    #[error("{0} is still mounted: unmount it, and run this again")]
+    Mounted(PathBuf),
+}
+
+/// Why the store's members are unknown.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum QuorumError {
+    #[error("it does not answer")]
+    Timeout,
+    #[error(transparent)]
+    List(#[from] Box<operations::join::Error>),
+    #[error("the cluster has no server {name}")]
+    NoMember { name: String },
+}
+
 /// The losses that the operator accepts.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Consent {
@@ -67,27 +119,22 @@ struct Quorum {
 pub async fn uninstall(consent: Consent, progress: &(dyn Fn(&str) + Sync)) -> Result<(), Error> {
     require_root()?;
     let Some(config) = Config::installed()? else {
-        return Err(Error::Refused(format!("nothing is installed: there is no {}", config::FILE)));
+        return Err(Refusal::NotInstalled.into());
     };
     if !Path::new("/run/systemd/system").exists() {
-        return Err(Error::Refused(
-            "this machine does not run systemd: run `kontiki leave`, stop `kontiki run`, and delete the files".to_owned(),
-        ));
+        return Err(Refusal::NoSystemd.into());
     }
-    let _lock = Lock::take("install").map_err(|why| Error::Refused(chain(&why)))?;
+    let _lock = Lock::take("install")?;
     let (server_dir, agent_dir) = (config.data_dir(Role::Server), config.data_dir(Role::Agent));
     let departure = if server_dir.join("store").exists() && !server_dir.join(LEFT).exists() {
-        decide(quorum(&config).await, consent).map_err(Error::Refused)?
+        decide(quorum(&config).await, consent)?
     } else {
         Departure::None
     };
     let volumes = agent_dir.join(VOLUMES);
     let has_volumes = fs::read_dir(&volumes).is_ok_and(|mut entries| entries.next().is_some());
     if has_volumes && !consent.delete_volumes && departure != Departure::DeleteCluster {
-        return Err(Error::Refused(format!(
-            "{} holds local persistent volumes, of which there is no other copy. To delete them, add --delete-volumes",
-            volumes.display()
-        )));
+        return Err(Refusal::Volumes(volumes).into());
     }
 
     if let Some(options) = agent::last_options(&agent_dir)? {
@@ -95,14 +142,11 @@ pub async fn uninstall(consent: Consent, progress: &(dyn Fn(&str) + Sync)) -> Re
         if matches!(departure, Departure::None | Departure::Leave) {
             // Leaving ends the containers first, and they may be all that still works.
             if !consent.force && count_reachable(&options.servers).await == 0 {
-                return Err(Error::Refused(
-                    "no server can be reached. To remove this machine anyway, add --force".to_owned(),
-                ));
+                return Err(Refusal::NoServer.into());
             }
             match agent::leave(options, progress).await {
                 Err(why) if !consent.force => {
-                    let why = chain(&why);
-                    return Err(Error::Refused(format!("{why}\nIf the cluster is gone, add --force.")));
+                    return Err(Refusal::NodeCannotLeave(Box::new(why)).into());
                 }
                 Err(_) => {
                     progress(&format!("the cluster may still have the node: kubectl delete node {name}"))
@@ -134,7 +178,7 @@ pub async fn uninstall(consent: Consent, progress: &(dyn Fn(&str) + Sync)) -> Re
     }
     if let Some(options) = remaining_node(&config)? {
         progress("removing containers and networks");
-        agent::clean_up(options).await.map_err(|why| Error::Refused(chain(&why)))?;
+        agent::clean_up(options).await?;
     }
     progress("deleting data, configuration and binary");
     remove_files(&config, &unit, progress)
@@ -155,15 +199,15 @@ fn remaining_node(config: &Config) -> Result<Option<agent::Options>, Error> {
     Ok(Some(options))
 }
 
-async fn quorum(config: &Config) -> Result<Quorum, String> {
+async fn quorum(config: &Config) -> Result<Quorum, QuorumError> {
     let dir = config.data_dir(Role::Server);
     let listed = tokio::time::timeout(ASK_TIMEOUT, server::list(&dir, Some(config.api_port()))).await;
-    let listed = listed.map_err(|_| "it does not answer".to_owned())?.map_err(|why| chain(&why))?;
+    let listed = listed.map_err(|_| QuorumError::Timeout)?.map_err(Box::new)?;
     // Without a name in the configuration, one that has joined has the host's, and the first has the default.
     let is_founder = config.get("name").is_none() && !dir.join("joined.json").exists();
     let own = if is_founder { kontiki::Options::default().name } else { config.name() };
     if !listed.servers.iter().any(|server| server.name == own) {
-        return Err(format!("the cluster has no server {own}"));
+        return Err(QuorumError::NoMember { name: own });
     }
     let others = listed.servers.iter().filter(|server| server.votes && server.name != own);
     let urls: Vec<String> = others.map(|server| server.peer_url.clone()).collect();
@@ -180,34 +224,21 @@ async fn takes_connections(address: String) -> bool {
     matches!(tokio::time::timeout(ASK_TIMEOUT, tokio::net::TcpStream::connect(address)).await, Ok(Ok(_)))
 }
 
-fn decide(quorum: Result<Quorum, String>, consent: Consent) -> Result<Departure, String> {
+fn decide(quorum: Result<Quorum, QuorumError>, consent: Consent) -> Result<Departure, Refusal> {
     match quorum {
         Ok(Quorum { others: 0, .. }) if consent.delete_cluster => Ok(Departure::DeleteCluster),
-        Ok(Quorum { others: 0, .. }) => Err(
-            "this is the last server: all data of the cluster would be lost, with the backups in its data directory. To delete the \
-             cluster, add --delete-cluster"
-                .to_owned(),
-        ),
+        Ok(Quorum { others: 0, .. }) => Err(Refusal::LastServer),
         Ok(Quorum { others, reachable }) if reachable > others / 2 => Ok(Departure::Leave),
         // With this server there is no majority either, so no member can be removed.
         Ok(Quorum { others, reachable }) if 2 * reachable < others => {
             if consent.force {
                 return Ok(Departure::Abandon);
             }
-            Err(format!(
-                "only {reachable} of the {others} other servers can be reached, so the cluster has no majority. Start them, or go on \
-                 without them by `kontiki restore --from-survivor`. To delete this server's data, which may be the last copy, add --force"
-            ))
+            Err(Refusal::MajorityLost { others, reachable })
         }
-        Ok(Quorum { others, reachable }) => Err(format!(
-            "only {reachable} of the {others} other servers can be reached, which is no majority: the cluster would stop. Start the \
-             others, or remove those that are lost with `kontiki leave --server NAME`"
-        )),
+        Ok(Quorum { others, reachable }) => Err(Refusal::MajorityAtRisk { others, reachable }),
         Err(_) if consent.force => Ok(Departure::Abandon),
-        Err(why) => Err(format!(
-            "this machine's server cannot leave the cluster: {why}\nStart it with `systemctl start kontiki`. To delete its data anyway, \
-             which may be the last copy, add --force"
-        )),
+        Err(why) => Err(Refusal::ServerCannotLeave(why)),
     }
 }
 
@@ -257,8 +288,7 @@ fn remove_tree(dir: &Path) -> Result<(), Error> {
     let real = files::resolve(dir);
     let table = fs::read_to_string("/proc/self/mountinfo").map_err(failed("read", "/proc/self/mountinfo"))?;
     if let Some(mount) = mount_points(&table).find(|mount| mount.starts_with(&real) && *mount != real) {
-        let mount = mount.display();
-        return Err(Error::Refused(format!("{mount} is still mounted: unmount it, and run this again")));
+        return Err(Refusal::Mounted(mount).into());
     }
     match fs::remove_dir_all(&real) {
         Err(why) if why.kind() == std::io::ErrorKind::ResourceBusy => Ok(()),
@@ -295,7 +325,8 @@ mod tests {
             (None, delete, None),
             (None, force, Some(Departure::Abandon)),
         ] {
-            let quorum = members.map(|(others, reachable)| Quorum { others, reachable }).ok_or(String::new());
+            let quorum =
+                members.map(|(others, reachable)| Quorum { others, reachable }).ok_or(QuorumError::Timeout);
             assert_eq!(decide(quorum, consent).ok(), departure, "{members:?} {consent:?}");
         }
     }

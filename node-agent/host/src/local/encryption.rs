@@ -37,10 +37,9 @@ pub async fn encrypt_anew(data_dir: &Path, port: Option<u16>) -> Result<u64, Err
 }
 
 fn admin(data_dir: &Path, port: Option<u16>) -> Result<Admin, Error> {
-    let admin = Admin::of(data_dir, super::api_port(data_dir, port)?, USER);
-    admin.map_err(|why| Error::Refused(client::error::chain(&why)))
+    Ok(Admin::of(data_dir, super::api_port(data_dir, port)?, USER)?)
 }
 
 async fn ask<T: DeserializeOwned>(admin: &Admin, method: http::Method, path: &str) -> Result<T, Error> {
-    admin.ask(method, path).await.map_err(|why| Error::Refused(why.to_string()))
+    Ok(admin.ask(method, path).await?)
 }

@@ -57,7 +57,7 @@ impl Nodes {
 /// Gives an archive to every node, and waits until those that run have it. Answers the images' names.
 #[boxed]
 pub async fn import(nodes: &Nodes, file: &Path) -> Result<Vec<String>, Error> {
-    let name = file.file_name().ok_or_else(|| Error::Refused(format!("{} is no file", file.display())))?;
+    let name = file.file_name().ok_or_else(|| Error::NoArchive(file.to_owned()))?;
     state::make_dir(&nodes.archives)?;
     let names = names_in(&nodes.archives.with_file_name("importing"), file)?;
     let copied = std::fs::copy(file, nodes.archives.join(name));
@@ -82,15 +82,16 @@ pub async fn import(nodes: &Nodes, file: &Path) -> Result<Vec<String>, Error> {
 
 /// Names of the images in an archive, which is thereby known to be a good one.
 fn names_in(scratch: &Path, file: &Path) -> Result<Vec<String>, Error> {
-    let refused =
-        |why: &dyn std::fmt::Display| Error::Refused(format!("{} cannot be imported: {why}", file.display()));
     let unpacked = runtime::image::Store::open(scratch.to_owned())
         .and_then(|store| runtime::image::archive::import(&store, file, None));
     let _ = std::fs::remove_dir_all(scratch);
-    let names: Vec<String> =
-        unpacked.map_err(|why| refused(&why.chain()))?.into_iter().flat_map(|image| image.tags).collect();
+    let names: Vec<String> = unpacked
+        .map_err(|why| Error::Import(file.to_owned(), why.into()))?
+        .into_iter()
+        .flat_map(|image| image.tags)
+        .collect();
     if names.is_empty() {
-        return Err(refused(&"it names no image"));
+        return Err(Error::UnnamedImage(file.to_owned()));
     }
     Ok(names)
 }
@@ -101,7 +102,7 @@ pub async fn list(nodes: &Nodes) -> Result<Vec<Image>, Error> {
     let mut all = Vec::new();
     for (node, dir) in &nodes.running {
         let images = runtime(node, dir)?.list_images().await;
-        for image in images.map_err(|why| Error::Refused(format!("{node} cannot list its images: {why}")))? {
+        for image in images.map_err(|why| Error::Runtime { node: node.clone(), source: why.into() })? {
             all.push(Image { node: node.clone(), names: image.repo_tags, bytes: image.size });
         }
     }
@@ -110,5 +111,5 @@ pub async fn list(nodes: &Nodes) -> Result<Vec<Image>, Error> {
 
 fn runtime(node: &str, data_dir: &Path) -> Result<cri::Remote, Error> {
     cri::Remote::new(&data_dir.join("run/cri.sock"))
-        .map_err(|why| Error::Refused(format!("cannot reach the runtime of {node}: {why}")))
+        .map_err(|why| Error::Runtime { node: node.to_owned(), source: why.into() })
 }

@@ -61,14 +61,11 @@ fn free_ports(servers: usize, agents: usize) -> Result<Vec<u16>, Error> {
         };
         let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, preferred))
             .or_else(|_| TcpListener::bind((Ipv4Addr::UNSPECIFIED, 0)));
-        let listener = listener.map_err(|why| Error::Refused(format!("no free TCP port: {why}")))?;
+        let listener = listener.map_err(Error::NoFreePort)?;
         held.push(listener);
     }
     let port = |listener: &TcpListener| listener.local_addr().map(|address| address.port());
-    held.iter()
-        .map(port)
-        .collect::<Result<_, _>>()
-        .map_err(|why| Error::Refused(format!("no free TCP port: {why}")))
+    held.iter().map(port).collect::<Result<_, _>>().map_err(Error::NoFreePort)
 }
 
 /// Every CIDR that has a route or an address on this machine, service CIDRs of other clusters included.

@@ -23,6 +23,7 @@ use std::{
 };
 
 use async_recursion::async_recursion as boxed;
+use network::Cidrs;
 use serde::Serialize;
 
 pub mod encryption;
@@ -42,67 +43,52 @@ pub use up::{Request, Started, up};
 
 /// Why a local cluster could not be started, stopped or looked at.
 #[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum Error {
-    /// The data directory was written by an incompatible version.
     #[error(transparent)]
     Format(#[from] kontiki::data_format::UnsupportedFormat),
-    /// A file of the cluster could not be read or written.
     #[error("cannot {action} {path}", path = path.display())]
-    File {
-        /// What was being done.
-        action: &'static str,
-        /// To what.
-        path: PathBuf,
-        /// The cause.
-        #[source]
-        source: std::io::Error,
-    },
-    /// `cluster.json` is not what this version writes.
+    File { action: &'static str, path: PathBuf, source: std::io::Error },
     #[error("{path} cannot be understood: {why}", path = path.display())]
-    State {
-        /// The file.
-        path: PathBuf,
-        /// What is wrong with it.
-        why: String,
-    },
-    /// There is no cluster in the directory.
+    State { path: PathBuf, why: String },
     #[error("there is no cluster in {dir}; `kontiki up --data-dir {dir}` starts one", dir = dir.display())]
-    NoCluster {
-        /// The directory.
-        dir: PathBuf,
-    },
-    /// What was asked for contradicts what is there.
-    #[error("{0}")]
-    Refused(String),
-    /// A program that configures the kernel failed.
+    NoCluster { dir: PathBuf },
     #[error("{command} failed: {why}")]
-    Command {
-        /// The command line.
-        command: String,
-        /// What it said.
-        why: String,
-    },
-    /// Keys or certificates could not be made.
-    #[error("cannot make the cluster's certificates: {0}")]
-    Pki(String),
-    /// A process did not start, or ended.
+    Command { command: String, why: String },
     #[error("{name} {what}; its log ends with:\n{log}")]
-    Process {
-        /// Which.
-        name: String,
-        /// What happened.
-        what: String,
-        /// Last lines of its log.
-        log: String,
-    },
-    /// Something took too long.
+    Process { name: String, what: String, log: String },
     #[error("gave up after {after:?} waiting for {what}")]
-    Timeout {
-        /// For what.
-        what: String,
-        /// How long.
-        after: Duration,
-    },
+    Timeout { what: String, after: Duration },
+    #[error(transparent)]
+    Plan(#[from] plan::Error),
+    #[error(transparent)]
+    Cluster(#[from] operations::join::Error),
+    #[error(transparent)]
+    Request(#[from] operations::http::Error),
+    #[error("cannot make the cluster's certificates")]
+    Pki(#[from] operations::pki::Error),
+    #[error("no free TCP port")]
+    NoFreePort(#[source] std::io::Error),
+    #[error(
+        "{dir} holds a cluster of {servers} servers and {agents} agents; its size cannot be changed by `up`"
+    )]
+    SizeChanged { dir: PathBuf, servers: usize, agents: usize },
+    #[error(
+        "{dir} holds a cluster with pods in {pods} and Services in {services}; its CIDRs cannot be changed"
+    )]
+    CidrsChanged { dir: PathBuf, pods: Cidrs, services: Cidrs },
+    #[error("{dir} holds a cluster with {nodes} simulated nodes; `up` can only add more")]
+    FewerSimulatedNodes { dir: PathBuf, nodes: u32 },
+    #[error("{0} is not UTF-8")]
+    NotUtf8(PathBuf),
+    #[error("{0} is no image archive")]
+    NoArchive(PathBuf),
+    #[error("{0} cannot be imported")]
+    Import(PathBuf, #[source] Box<runtime::Error>),
+    #[error("{0} cannot be imported: it names no image")]
+    UnnamedImage(PathBuf),
+    #[error("cannot reach the runtime of {node}")]
+    Runtime { node: String, source: Box<node_agent::cri::Error> },
 }
 
 impl From<kontiki::FileError> for Error {

@@ -71,11 +71,9 @@ impl Cluster {
     }
 
     /// Says why it cannot have so many simulated nodes.
-    pub fn check_room_for(&self, simulated_nodes: u32) -> Result<(), String> {
+    pub fn check_room_for(&self, simulated_nodes: u32) -> Result<(), Error> {
         if simulated_nodes > NODES_MAX {
-            return Err(format!(
-                "a local cluster has at most {NODES_MAX} simulated nodes, not {simulated_nodes}"
-            ));
+            return Err(Error::SimulatedNodes(simulated_nodes));
         }
         let nodes = u64::from(simulated_nodes) + self.agents.len() as u64;
         for range in self.cluster_cidr.iter() {
@@ -83,9 +81,7 @@ impl Cluster {
             let bits = node_bits(nodes);
             if range.prefix_len() + bits > of_node {
                 let needed = of_node - bits;
-                return Err(format!(
-                    "the cluster CIDR {range} is too small for {nodes} nodes: each gets a /{of_node}, so they need a /{needed}"
-                ));
+                return Err(Error::CidrTooSmall { range, nodes, of_node, needed });
             }
         }
         Ok(())
@@ -105,6 +101,32 @@ pub fn ipv6_beside(address: Ipv4Addr) -> Ipv6Net {
     Ipv6Net::new(address, 64).expect("64 is a prefix length of IPv6")
 }
 
+/// Why the requested cluster is not possible.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum Error {
+    #[error("a local cluster has 1 to {SERVERS_MAX} servers, not {0}")]
+    Servers(u16),
+    #[error("a local cluster has at most {AGENTS_MAX} agents, not {0}")]
+    Agents(u16),
+    #[error("a local cluster has at most {NODES_MAX} simulated nodes, not {0}")]
+    SimulatedNodes(u32),
+    #[error(
+        "the cluster CIDR {range} is too small for {nodes} nodes: each gets a /{of_node}, so they need a /{needed}"
+    )]
+    CidrTooSmall { range: IpNet, nodes: u64, of_node: u8, needed: u8 },
+    #[error("no free range for {0}")]
+    NoFreeRange(&'static str),
+    #[error("the machine has no free ports left")]
+    NoFreePorts,
+    #[error(transparent)]
+    Address(#[from] ipnet::AddrParseError),
+    #[error(transparent)]
+    Cidrs(#[from] network::CidrsError),
+    #[error(transparent)]
+    Ranges(#[from] kontiki::ranges::Error),
+}
+
 /// The CIDRs that were asked for.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Ranges {
@@ -121,7 +143,7 @@ fn node_bits(nodes: u64) -> u8 {
 
 impl Ranges {
     /// With what is not given chosen so that so many nodes have room.
-    pub fn for_nodes(self, nodes: u32, routed: &[Ipv4Net]) -> Result<Self, String> {
+    pub fn for_nodes(self, nodes: u32, routed: &[Ipv4Net]) -> Result<Self, Error> {
         // Too many are refused later, in better words than that no range is free.
         let more_bits = node_bits(nodes.min(NODES_MAX).into()).saturating_sub(8);
         let (pods, services) = self.complete(routed, more_bits)?;
@@ -130,24 +152,24 @@ impl Ranges {
 
     /// Those of pods and of Services. One that is not given is chosen in the families of the other. That of pods then has
     /// room for 256 nodes, doubled with each of `more_bits`.
-    fn complete(self, routed: &[Ipv4Net], more_bits: u8) -> Result<(Cidrs, Cidrs), String> {
+    fn complete(self, routed: &[Ipv4Net], more_bits: u8) -> Result<(Cidrs, Cidrs), Error> {
         let families = self.cluster_cidr.or(self.service_cidr).map_or(vec![Family::V4], Cidrs::families);
-        let choose = |given: Option<Cidrs>, first: (u8, u8), prefix: u8, prefix_ipv6: u8, what: &str| {
-            if let Some(given) = given {
-                return Ok(given);
-            }
-            let free =
-                free_range(routed, first, prefix).ok_or_else(|| format!("no free range for {what}"))?;
-            let [a, b, ..] = free.addr().octets();
-            let in_family = |family: &Family| match family {
-                Family::V4 => Ok(IpNet::V4(free)),
-                Family::V6 => {
-                    format!("fd00:{a}:{b}::/{prefix_ipv6}").parse::<IpNet>().map_err(|why| why.to_string())
+        let choose =
+            |given: Option<Cidrs>, first: (u8, u8), prefix: u8, prefix_ipv6: u8, what: &'static str| {
+                if let Some(given) = given {
+                    return Ok(given);
                 }
+                let free = free_range(routed, first, prefix).ok_or(Error::NoFreeRange(what))?;
+                let [a, b, ..] = free.addr().octets();
+                let in_family = |family: &Family| match family {
+                    Family::V4 => Ok(IpNet::V4(free)),
+                    Family::V6 => {
+                        format!("fd00:{a}:{b}::/{prefix_ipv6}").parse::<IpNet>().map_err(Error::from)
+                    }
+                };
+                let ranges = families.iter().map(in_family).collect::<Result<Vec<_>, _>>()?;
+                Cidrs::try_from(ranges.as_slice()).map_err(Error::from)
             };
-            let ranges = families.iter().map(in_family).collect::<Result<Vec<_>, _>>()?;
-            Cidrs::try_from(ranges.as_slice()).map_err(|why| why.to_string())
-        };
         let pods = choose(
             self.cluster_cidr,
             (10, if more_bits == 0 { 244 } else { 128 }),
@@ -156,7 +178,7 @@ impl Ranges {
             "pods",
         )?;
         let services = choose(self.service_cidr, (10, 96), 16, 112, "services")?;
-        kontiki::ranges::check(pods, services).map_err(|why| why.to_string())?;
+        kontiki::ranges::check(pods, services)?;
         Ok((pods, services))
     }
 }
@@ -248,17 +270,17 @@ pub fn cluster(
     isolated: bool,
     ranges: Ranges,
     offer: &Offer,
-) -> Result<Cluster, String> {
+) -> Result<Cluster, Error> {
     if servers == 0 || servers > SERVERS_MAX {
-        return Err(format!("a local cluster has 1 to {SERVERS_MAX} servers, not {servers}"));
+        return Err(Error::Servers(servers));
     }
     if agents > AGENTS_MAX {
-        return Err(format!("a local cluster has at most {AGENTS_MAX} agents, not {agents}"));
+        return Err(Error::Agents(agents));
     }
     let (cluster_cidr, service_cidr) = ranges.complete(&offer.routed, 0)?;
     let isolated = agents > 1 || agents == 1 && (isolated || cluster_cidr.of(Family::V6).is_some());
     let mut ports = offer.ports.iter().copied();
-    let mut port = || ports.next().ok_or("the machine has no free ports left");
+    let mut port = || ports.next().ok_or(Error::NoFreePorts);
     let shared_port = (servers > 1).then(&mut port).transpose()?;
     let mut planned_servers = Vec::new();
     for n in 1..=servers {
@@ -272,7 +294,8 @@ pub fn cluster(
     let segment = match isolated {
         true => Some(Segment {
             bridge: format!("kontiki-{}", offer.id),
-            subnet: free_range(&offer.routed, (172, 30), 24).ok_or("no free range for the nodes' network")?,
+            subnet: free_range(&offer.routed, (172, 30), 24)
+                .ok_or(Error::NoFreeRange("the nodes' network"))?,
         }),
         false => None,
     };
@@ -348,7 +371,9 @@ mod tests {
             cluster.check_room_for(nodes).unwrap();
         }
         let given = Ranges { cluster_cidr: Some("10.244.0.0/16".parse().unwrap()), service_cidr: None };
-        assert!(planned(given, 257).check_room_for(257).unwrap_err().ends_with("they need a /15"));
+        assert!(
+            planned(given, 257).check_room_for(257).unwrap_err().to_string().ends_with("they need a /15")
+        );
     }
 
     #[test]

@@ -38,21 +38,20 @@ pub struct Probe {
 impl Probe {
     /// With a certificate made for the occasion.
     pub fn new(layout: &Layout) -> Result<Self, Error> {
-        let failed = |why: &dyn std::fmt::Display| Error::Pki(why.to_string());
-        let pki = Pki::open(&layout.pki()).map_err(|why| failed(&why))?;
-        let admin = pki.client("kontiki-status", &["system:masters"]).map_err(|why| failed(&why))?;
+        let pki = Pki::open(&layout.pki())?;
+        let admin = pki.client("kontiki-status", &["system:masters"])?;
         let tls = ClientTls {
             ca: pki.ca().as_bytes().to_vec(),
             cert: admin.certificate.clone().into_bytes(),
             key: admin.key.clone().into_bytes(),
         };
-        let store = pki.store_client("kontiki-status").map_err(|why| failed(&why))?;
+        let store = pki.store_client("kontiki-status")?;
         let store = ClientTls {
             ca: pki.store_ca().as_bytes().to_vec(),
             cert: store.certificate.into_bytes(),
             key: store.key.into_bytes(),
         };
-        let http = operations::http::Client::new(&tls).map_err(|why| failed(&why))?;
+        let http = operations::http::Client::new(&tls)?;
         Ok(Self { http, tls, store })
     }
 

@@ -82,7 +82,7 @@ pub async fn up(request: Request, progress: &(dyn Fn(&str) + Sync)) -> Result<St
         true => create(&layout, &request, progress)?,
         false => reuse(&layout, &request, progress).await?,
     };
-    let pki = Pki::open(&layout.pki()).map_err(pki_failed)?;
+    let pki = Pki::open(&layout.pki())?;
     let kubeconfig = write_kubeconfig(&layout, &request, &cluster, &pki)?;
     copy_images(&layout, &request.images)?;
     if let Some(file) = &request.private_registry {
@@ -136,15 +136,12 @@ fn create(layout: &Layout, request: &Request, progress: &dyn Fn(&str)) -> Result
         agents = 0;
     }
     let offer = machine::offer(servers, agents)?;
-    let ranges = request
-        .ranges
-        .for_nodes(simulated_nodes.saturating_add(agents.into()), &offer.routed)
-        .map_err(Error::Refused)?;
-    let cluster = plan::cluster(servers, agents, request.isolated, ranges, &offer).map_err(Error::Refused)?;
-    cluster.check_room_for(simulated_nodes).map_err(Error::Refused)?;
+    let ranges = request.ranges.for_nodes(simulated_nodes.saturating_add(agents.into()), &offer.routed)?;
+    let cluster = plan::cluster(servers, agents, request.isolated, ranges, &offer)?;
+    cluster.check_room_for(simulated_nodes)?;
     let cluster = Cluster { simulated_nodes, console_port: machine::console_port(&offer.ports), ..cluster };
     state::make_dir(layout.root())?;
-    Pki::open(&layout.pki()).map_err(pki_failed)?;
+    Pki::open(&layout.pki())?;
     layout.write(&cluster)?;
     progress(&format!("new cluster in {}", layout.root().display()));
     Ok(cluster)
@@ -164,33 +161,31 @@ async fn reuse(
     let mut cluster = brought_up_to_date(&before, request, progress)?;
     let differs = |asked: Option<u16>, has: usize| asked.is_some_and(|asked| usize::from(asked) != has);
     if differs(request.servers, cluster.servers.len()) || differs(request.agents, cluster.agents.len()) {
-        return Err(Error::Refused(format!(
-            "{} holds a cluster of {} servers and {} agents; its size cannot be changed by `up`",
-            layout.root().display(),
-            cluster.servers.len(),
-            cluster.agents.len()
-        )));
+        return Err(Error::SizeChanged {
+            dir: layout.root().to_owned(),
+            servers: cluster.servers.len(),
+            agents: cluster.agents.len(),
+        });
     }
     let plan::Ranges { cluster_cidr, service_cidr } = request.ranges;
     if cluster_cidr.is_some_and(|asked| asked != cluster.cluster_cidr)
         || service_cidr.is_some_and(|asked| asked != cluster.service_cidr)
     {
-        return Err(Error::Refused(format!(
-            "{} holds a cluster with pods in {} and Services in {}; its CIDRs cannot be changed",
-            layout.root().display(),
-            cluster.cluster_cidr,
-            cluster.service_cidr
-        )));
+        return Err(Error::CidrsChanged {
+            dir: layout.root().to_owned(),
+            pods: cluster.cluster_cidr,
+            services: cluster.service_cidr,
+        });
     }
     let simulated_nodes = request.simulated_nodes.unwrap_or(before.simulated_nodes);
     if simulated_nodes < before.simulated_nodes {
-        let (root, has) = (layout.root().display(), before.simulated_nodes);
-        return Err(Error::Refused(format!(
-            "{root} holds a cluster with {has} simulated nodes; `up` can only add more"
-        )));
+        return Err(Error::FewerSimulatedNodes {
+            dir: layout.root().to_owned(),
+            nodes: before.simulated_nodes,
+        });
     }
     if simulated_nodes > 0 {
-        cluster.check_room_for(simulated_nodes).map_err(Error::Refused)?;
+        cluster.check_room_for(simulated_nodes)?;
     }
     progress(&format!("cluster of {}", layout.root().display()));
     if cluster != before {
@@ -231,7 +226,7 @@ fn brought_up_to_date(
             cluster_cidr: Some(cluster.cluster_cidr),
             service_cidr: Some(cluster.service_cidr),
         };
-        let planned = plan::cluster(1, agents, request.isolated, ranges, &offer).map_err(Error::Refused)?;
+        let planned = plan::cluster(1, agents, request.isolated, ranges, &offer)?;
         (cluster.segment, cluster.agents) = (planned.segment, planned.agents);
     }
     Ok(cluster)
@@ -262,7 +257,7 @@ fn admin_kubeconfig(cluster: &Cluster, pki: &Pki) -> Result<String, Error> {
             cluster.servers.iter().map(|server| (format!("kontiki-{}", server.name), server.api_url())),
         );
     }
-    pki.admin_kubeconfig(&servers).map_err(pki_failed)
+    pki.admin_kubeconfig(&servers).map_err(Error::Pki)
 }
 
 /// Follows a rotation of the CA with the kubeconfig and the agents' certificates. An agent cannot ask for its own: its address may
@@ -283,8 +278,8 @@ pub(crate) fn renew_credentials(layout: &Layout, pki: &Pki) -> Result<(), Error>
 }
 
 fn write_agent_keys(keys: &Path, agent: &Agent, address: IpAddr, pki: &Pki) -> Result<(), Error> {
-    let client = pki.client(&api::identity::node_user(&agent.name), &["system:nodes"]).map_err(pki_failed)?;
-    let server = pki.node_server(&agent.name, address).map_err(pki_failed)?;
+    let client = pki.client(&api::identity::node_user(&agent.name), &["system:nodes"])?;
+    let server = pki.node_server(&agent.name, address)?;
     state::write_private(&keys.join("ca.crt"), pki.ca().as_bytes())?;
     for (name, issued) in [("client", client), ("server", server)] {
         state::write_private(&keys.join(format!("{name}.key")), issued.key.as_bytes())?;
@@ -297,7 +292,7 @@ fn copy_images(layout: &Layout, images: &[PathBuf]) -> Result<(), Error> {
     state::make_dir(&layout.images())?;
     for image in images {
         let Some(name) = image.file_name() else {
-            return Err(Error::Refused(format!("{} is no image archive", image.display())));
+            return Err(Error::NoArchive(image.clone()));
         };
         std::fs::copy(image, layout.images().join(name)).map_err(|source| Error::File {
             action: "copy",
@@ -447,9 +442,7 @@ fn write_config(dir: &Path, options: &impl serde::Serialize) -> Result<String, E
     let path = dir.join("config.json");
     let text = serde_json::to_vec_pretty(options).expect("options are plain data");
     state::write_private(&path, &text)?;
-    path.into_os_string()
-        .into_string()
-        .map_err(|path| Error::Refused(format!("{} is not UTF-8", path.display())))
+    path.into_os_string().into_string().map_err(|path| Error::NotUtf8(path.into()))
 }
 
 async fn wait_for_servers(layout: &Layout, cluster: &Cluster, probe: &Probe) -> Result<(), Error> {
@@ -508,8 +501,4 @@ fn check(name: &str, dir: &Path, deadline: Instant, patience: Duration) -> Resul
         return Ok(());
     };
     Err(Error::Process { name: name.to_owned(), what, log: process::log_tail(dir) })
-}
-
-fn pki_failed(why: operations::pki::Error) -> Error {
-    Error::Pki(why.to_string())
 }

@@ -123,10 +123,7 @@ fn claim(dir: &Path) -> Result<(), Error> {
     files::make_dir(dir)?;
     let mut entries = fs::read_dir(dir).map_err(failed("read", dir))?.flatten();
     if !is_of_server(dir) && entries.any(|entry| entry.file_name() != "lost+found") {
-        let dir = dir.display();
-        return Err(Error::Refused(format!(
-            "{dir} holds other files: the server needs a directory of its own"
-        )));
+        return Err(Error::SharedDirectory(dir.to_owned()));
     }
     let user = Some(SERVER_USER);
     Ok(lchown(files::resolve(dir), user, user).map_err(failed("change the owner of", dir))?)
@@ -204,8 +201,8 @@ fn prepare_agent(config: &mut Config) -> Result<(), Error> {
     let issued = fs::metadata(dir.join("pki/client.crt")).and_then(|file| file.modified());
     let is_old = issued.is_ok_and(|time| time.elapsed().is_ok_and(|age| age > CERTIFICATE_AGE_MAX));
     if (!has_joined || is_old) && !dir.join("left").exists() {
-        let token = program::block_on(own_token(config)).map_err(|why| Error::Refused(chain(&why)))?;
-        config.set("token", token.map_err(|why| Error::Refused(chain(&why)))?);
+        let token = program::block_on(own_token(config))??;
+        config.set("token", token);
     }
     Ok(())
 }

@@ -3,27 +3,65 @@
 use std::time::{Duration, SystemTime};
 
 use async_recursion::async_recursion as boxed;
-use client::{error::chain, grpc::ClientTls};
+use client::grpc::ClientTls;
 use futures::future::select_ok;
 use k8s_openapi::api::{coordination::v1::Lease, core::v1::Node};
 use kontiki::agent;
 use operations::{http::Client, pki::Pki};
 use serde_json::Value;
 
-use super::lock;
+use super::{failed, lock};
 use crate::config::{Config, Role};
 
 /// Longest that one probe takes.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Why a role is not healthy.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum Unhealthy {
+    #[error("the {role} has ended: {output}")]
+    Exited { role: Role, output: String },
+    #[error("the {0} does not run")]
+    Stopped(Role),
+    #[error("the {0} is not ready")]
+    NotReady(Role, #[source] Box<ProbeError>),
+}
+
+/// Why a probe of a running server or agent failed.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum ProbeError {
+    #[error(transparent)]
+    File(#[from] kontiki::FileError),
+    #[error(transparent)]
+    Pki(#[from] operations::pki::Error),
+    #[error(transparent)]
+    Join(#[from] operations::join::Error),
+    #[error(transparent)]
+    Request(#[from] operations::http::Error),
+    #[error("no answer within {PROBE_TIMEOUT:?}")]
+    Timeout,
+    #[error("/readyz answers {0}; it needs a majority of the servers")]
+    Readyz(u16),
+    #[error("it knows no server")]
+    NoServers,
+    #[error("it has not joined the cluster yet")]
+    NotJoined,
+    #[error("it has not renewed the Lease of its Node")]
+    StaleLease,
+    #[error("{message}")]
+    NodeCondition { message: String },
+}
+
 /// Probes a role once; the error says what is wrong. A server is healthy when it is ready. An agent is healthy when its Node is ready and
 /// the process that runs now has renewed the Node's Lease. Needs root.
 #[boxed]
-pub async fn health(config: &Config, role: Role) -> Result<(), String> {
+pub async fn health(config: &Config, role: Role) -> Result<(), Unhealthy> {
     if lock::pid(role).is_none() {
         return Err(match lock::last_error(role) {
-            Some(error) => format!("the {role} has ended: {error}"),
-            None => format!("the {role} does not run"),
+            Some(output) => Unhealthy::Exited { role, output },
+            None => Unhealthy::Stopped(role),
         });
     }
     let probe = async {
@@ -32,52 +70,49 @@ pub async fn health(config: &Config, role: Role) -> Result<(), String> {
             Role::Agent => agent(config).await,
         }
     };
-    let late = |_| format!("the {role} is not ready: no answer within {PROBE_TIMEOUT:?}");
-    let answer = tokio::time::timeout(PROBE_TIMEOUT, Box::pin(probe)).await.map_err(late)?;
-    answer.map_err(|why| format!("the {role} is not ready: {why}"))
+    let outcome = tokio::time::timeout(PROBE_TIMEOUT, Box::pin(probe)).await;
+    outcome.unwrap_or(Err(ProbeError::Timeout)).map_err(|why| Unhealthy::NotReady(role, Box::new(why)))
 }
 
 /// A client with the certificate of a node.
-pub fn node_client(options: &agent::Options) -> Result<Client, String> {
-    let read = |path: &std::path::Path| {
-        std::fs::read(path).map_err(|why| format!("cannot read {}: {why}", path.display()))
-    };
+pub fn node_client(options: &agent::Options) -> Result<Client, ProbeError> {
+    let read = |path: &std::path::Path| std::fs::read(path).map_err(failed("read", path));
     let (ca, cert, key) =
         (read(&options.ca)?, read(&options.client_certificate)?, read(&options.client_key)?);
-    Client::new(&ClientTls { ca, cert, key }).map_err(|why| chain(&why))
+    Ok(Client::new(&ClientTls { ca, cert, key })?)
 }
 
-async fn server(config: &Config) -> Result<(), String> {
-    let pki = Pki::load(&config.data_dir(Role::Server).join("pki")).map_err(|why| chain(&why))?;
-    let own = pki.client("kontiki-run", &["system:monitoring"]).map_err(|why| chain(&why))?;
+async fn server(config: &Config) -> Result<(), ProbeError> {
+    let pki = Pki::load(&config.data_dir(Role::Server).join("pki"))?;
+    let own = pki.client("kontiki-run", &["system:monitoring"])?;
     let tls = ClientTls { ca: pki.ca().into(), cert: own.certificate.into(), key: own.key.into() };
-    let client = Client::new(&tls).map_err(|why| chain(&why))?;
-    match client.get(config.api_port(), "/readyz").await.map_err(|why| chain(&why))? {
+    let client = Client::new(&tls)?;
+    match client.get(config.api_port(), "/readyz").await? {
         200 => Ok(()),
-        code => Err(format!("/readyz answers {code}; it needs a majority of the servers")),
+        code => Err(ProbeError::Readyz(code)),
     }
 }
 
-async fn agent(config: &Config) -> Result<(), String> {
+async fn agent(config: &Config) -> Result<(), ProbeError> {
     let options = node_options(config)?;
     let client = node_client(&options)?;
     // All at once: a machine that is switched off would use up the time.
     let probes: Vec<_> =
         options.servers.iter().map(|url| Box::pin(node_at(&client, url, &options.name))).collect();
     if probes.is_empty() {
-        return Err("it knows no server".to_owned());
+        return Err(ProbeError::NoServers);
     }
     select_ok(probes).await.map(drop)
 }
 
 /// The options with which the agent last started.
-pub(crate) fn node_options(config: &Config) -> Result<agent::Options, String> {
-    if let Some(joined) = agent::last_options(&config.data_dir(Role::Agent)).map_err(|why| chain(&why))? {
+pub(crate) fn node_options(config: &Config) -> Result<agent::Options, ProbeError> {
+    if let Some(joined) = agent::last_options(&config.data_dir(Role::Agent))? {
         return Ok(joined);
     }
     // A node that was given certificates does not join.
     let (Some(servers), Some(pki)) = (config.get("agent-server"), config.text("agent-pki-dir")) else {
-        return Err("it has not joined the cluster yet".to_owned());
+        return Err(ProbeError::NotJoined);
     };
     let servers = servers.as_array().map_or(std::slice::from_ref(servers), Vec::as_slice);
     let servers = servers.iter().filter_map(Value::as_str).map(str::to_owned).collect();
@@ -86,9 +121,9 @@ pub(crate) fn node_options(config: &Config) -> Result<agent::Options, String> {
     Ok(options)
 }
 
-async fn node_at(client: &Client, url: &str, name: &str) -> Result<(), String> {
+async fn node_at(client: &Client, url: &str, name: &str) -> Result<(), ProbeError> {
     let address = url.trim_start_matches("https://").trim_end_matches('/');
-    let (node, lease) = node_and_lease(client, address, name).await.map_err(|why| chain(&why))?;
+    let (node, lease) = node_and_lease(client, address, name).await?;
     judge(&node, &lease, lock::started(Role::Agent.as_str()).unwrap_or_else(SystemTime::now))
 }
 
@@ -102,15 +137,18 @@ async fn node_and_lease(
 }
 
 /// The agent writes the Lease's time, so both times are of this machine's clock.
-fn judge(node: &Node, lease: &Lease, started: SystemTime) -> Result<(), String> {
+fn judge(node: &Node, lease: &Lease, started: SystemTime) -> Result<(), ProbeError> {
     let renewed = lease.spec.as_ref().and_then(|spec| spec.renew_time.as_ref());
     if renewed.is_none_or(|time| SystemTime::from(time.0) < started) {
-        return Err("it has not renewed the Lease of its Node".to_owned());
+        return Err(ProbeError::StaleLease);
     }
     let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
     match conditions.find(|condition| condition.type_ == "Ready") {
         Some(ready) if ready.status == "True" => Ok(()),
-        ready => Err(ready.and_then(|ready| ready.message.as_deref()).unwrap_or("no status").to_owned()),
+        ready => {
+            let message = ready.and_then(|ready| ready.message.as_deref()).unwrap_or("no status");
+            Err(ProbeError::NodeCondition { message: message.to_owned() })
+        }
     }
 }
 
@@ -129,8 +167,8 @@ mod tests {
             let (node, lease) = (from_value(node).unwrap(), from_value(lease).unwrap());
             judge(&node, &lease, SystemTime::UNIX_EPOCH + Duration::from_secs(started_s))
         };
-        assert_eq!(judge("True", 9), Ok(()));
-        assert_eq!(judge("False", 9), Err("why".to_owned()));
-        assert!(judge("True", 11).unwrap_err().contains("Lease"));
+        judge("True", 9).unwrap();
+        assert_eq!(judge("False", 9).unwrap_err().to_string(), "why");
+        assert!(matches!(judge("True", 11), Err(ProbeError::StaleLease)));
     }
 }

@@ -32,7 +32,7 @@ impl Lock {
         let path = path(subcommand);
         let file = File::options().create(true).append(true).open(&path).map_err(failed("open", &path))?;
         if fcntl_lock(&file, FlockOperation::NonBlockingLockExclusive).is_err() {
-            return Err(Error::Refused(format!("`kontiki {subcommand}` runs on this machine already")));
+            return Err(Error::AlreadyRunning { subcommand: subcommand.to_owned() });
         }
         file.set_len(0).and_then(|()| file.set_modified(SystemTime::now())).map_err(failed("write", path))?;
         Ok(Self(file))

@@ -22,9 +22,10 @@ use std::{io, path::PathBuf, time::Duration};
 use async_recursion::async_recursion as boxed;
 pub(crate) use child::is_of_server;
 pub use child::{STORE_ADDRESS, prepare_child};
+use client::error::chain;
 use futures::future::BoxFuture;
 pub(crate) use health::node_options;
-pub use health::{health, node_client};
+pub use health::{ProbeError, Unhealthy, health, node_client};
 pub use lock::{Lock, last_error, pid};
 pub(crate) use lock::{forget_errors, kill_children, started};
 pub use store::aim_at_installed_store;
@@ -52,22 +53,32 @@ pub type Hook = Box<dyn FnOnce(Supervisor, CancellationToken) -> BoxFuture<'stat
 
 /// Why the service or one of its children cannot start.
 #[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum Error {
-    /// The data directory was written by an incompatible version.
     #[error(transparent)]
     Format(#[from] kontiki::data_format::UnsupportedFormat),
-    /// The configuration.
     #[error(transparent)]
     Config(#[from] config::Error),
-    /// A file or a binary.
     #[error(transparent)]
     File(#[from] kontiki::FileError),
-    /// The server cannot give up root.
     #[error("cannot change to the server's user")]
     User(#[source] io::Error),
-    /// What was asked for contradicts what is there.
-    #[error("{0}")]
-    Refused(String),
+    #[error(transparent)]
+    Pki(#[from] operations::pki::Error),
+    #[error(transparent)]
+    Join(#[from] operations::join::Error),
+    #[error(transparent)]
+    Runtime(#[from] crate::program::Error),
+    #[error("there is no /etc/kontiki/config.yaml: `kontiki install` writes it")]
+    NotInstalled,
+    #[error("`kontiki {subcommand}` runs on this machine already")]
+    AlreadyRunning { subcommand: String },
+    #[error("{0} holds other files: the server needs a directory of its own")]
+    SharedDirectory(PathBuf),
+    #[error("this machine runs no {0}")]
+    NoSuchRole(Role),
+    #[error("the {0} does not end, even after SIGKILL")]
+    Unkillable(Role),
 }
 
 /// Runs the roles of this machine until `stop`, and then stops them. Containers go on.
@@ -79,9 +90,7 @@ pub async fn run(
     hooks: Vec<Hook>,
     stop: CancellationToken,
 ) -> Result<(), Error> {
-    let config = Config::installed()?.ok_or_else(|| {
-        Error::Refused(format!("there is no {}: `kontiki install` writes it", config::FILE))
-    })?;
+    let config = Config::installed()?.ok_or(Error::NotInstalled)?;
     let _lock = Lock::take("run")?;
     let supervisor = Supervisor::new(config, first_binary);
     supervisor.tend();
@@ -101,7 +110,7 @@ pub async fn run(
 async fn report_readiness(supervisor: Supervisor) {
     for role in supervisor.config().roles() {
         while let Err(why) = supervisor.health(role).await {
-            systemd::notify(&format!("STATUS={}", why.replace('\n', "; ")));
+            systemd::notify(&format!("STATUS={}", chain(&why).replace('\n', "; ")));
             tokio::time::sleep(READY_POLL).await;
         }
     }

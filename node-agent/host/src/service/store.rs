@@ -8,7 +8,6 @@ use std::{
     process::Command,
 };
 
-use client::error::chain;
 use operations::pki::Pki;
 use rustix::fs::{MemfdFlags, memfd_create};
 
@@ -38,7 +37,7 @@ pub fn aim_at_installed_store() -> Result<(), Error> {
     if address.ip().is_unspecified() {
         address.set_ip(Ipv4Addr::LOCALHOST.into());
     }
-    let client = pki.store_client("kontiki-admin").map_err(|why| Error::Refused(chain(&why)))?;
+    let client = pki.store_client("kontiki-admin")?;
     let mut command = Command::new("/proc/self/exe");
     command.arg0("kontiki").args(std::env::args_os().skip(1));
     command.env("ETCDCTL_ENDPOINTS", format!("https://{address}"));

@@ -13,7 +13,7 @@ use client::{backoff::Backoff, error::chain};
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use tracing::{error, info, warn};
 
-use super::{BINARY, Error, SUPERVISED, failed, lock};
+use super::{BINARY, Error, SUPERVISED, Unhealthy, failed, lock};
 use crate::config::{Config, Role};
 
 /// How often the children are looked at. An adopted one may not be our child, so no signal tells of its end.
@@ -92,7 +92,7 @@ impl Supervisor {
     #[boxed]
     pub async fn restart(&self, role: Role, binary: &Path) -> Result<(), Error> {
         if !self.config().has(role) {
-            return Err(Error::Refused(format!("this machine runs no {role}")));
+            return Err(Error::NoSuchRole(role));
         }
         let slot = self.slot(role);
         let _busy = slot.busy.lock().await;
@@ -105,7 +105,7 @@ impl Supervisor {
 
     /// Probes a role once; see [`health`](super::health()).
     #[boxed]
-    pub async fn health(&self, role: Role) -> Result<(), String> {
+    pub async fn health(&self, role: Role) -> Result<(), Unhealthy> {
         super::health(self.config(), role).await
     }
 
@@ -189,7 +189,7 @@ impl Slot {
                 tokio::time::sleep(STOP_POLL).await;
             }
         }
-        Err(Error::Refused(format!("the {} does not end, even after SIGKILL", self.state().role)))
+        Err(Error::Unkillable(self.state().role))
     }
 }
 

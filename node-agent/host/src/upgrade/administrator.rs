@@ -7,7 +7,6 @@ use std::{
 };
 
 use async_recursion::async_recursion as boxed;
-use client::error::chain;
 use http::Method;
 use operations::{
     http::Error::{Connection, Refused},
@@ -31,6 +30,40 @@ const POLL: Duration = Duration::from_millis(500);
 const WRITE_PATIENCE: Duration = Duration::from_secs(30);
 /// How long this machine's server may be silent while an upgrade is followed, beyond its trial.
 const SILENCE_MAX: Duration = Duration::from_secs(300);
+
+/// Why the cluster's state does not allow a request.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum Refusal {
+    #[error("the last upgrade is in the phase {0:?}: see --status, --finalize and --rollback")]
+    Unfinished(Phase),
+    #[error("this server was not set up with `kontiki install`: upgrade its cluster by hand")]
+    NotInstalled,
+    #[error("no backup, so no upgrade")]
+    Backup(#[source] Box<operations::backup::Error>),
+    #[error("another upgrade has begun meanwhile")]
+    Superseded,
+    #[error("there has been no upgrade")]
+    NoUpgrade,
+    #[error("the upgrade's object was deleted")]
+    Deleted,
+    #[error("--skip: there is no {0}")]
+    UnknownNode(Machine),
+    #[error("{0} is down: start it, or remove it with `kontiki leave --server`")]
+    ServerDown(Machine),
+    #[error("{0} is not ready: repair it, or leave it out with --skip")]
+    NodeNotReady(Machine),
+    #[error("{0} has another architecture than this server: leave it out with --skip")]
+    Architecture(Machine),
+    #[error("one upgrade takes at most {MACHINES_MAX} machines")]
+    TooManyMachines,
+    #[error("the upgrade was finalized; the only way back is to restore {backup}")]
+    Finalized { backup: String },
+    #[error("{obstacle}")]
+    CannotFinalize { obstacle: String },
+    #[error("the upgrade is in the phase {0:?}")]
+    Phase(Phase),
+}
 
 /// The cluster of a server of this machine.
 pub struct Administrator {
@@ -73,22 +106,18 @@ impl Administrator {
     ) -> Result<Proposal, Error> {
         let last = self.status().await?;
         if let Some(phase) = last.as_ref().map(|last| last.status.phase).filter(|phase| !phase.is_over()) {
-            return refuse(format!(
-                "the last upgrade is in the phase {phase:?}: see --status, --finalize and --rollback"
-            ));
+            return Err(Refusal::Unfinished(phase).into());
         }
         if let Err(Refused { code: 404, .. }) =
             self.admin.ask::<serde::de::IgnoredAny>(Method::GET, "/kontiki/upgrade").await
         {
-            return refuse(
-                "this server was not set up with `kontiki install`: upgrade its cluster by hand".to_owned(),
-            );
+            return Err(Refusal::NotInstalled.into());
         }
         let cluster = self.cluster().await?;
-        let order = order(&cluster, skip).map_err(Error::Refused)?;
+        let order = order(&cluster, skip)?;
         let size_bytes = fs::metadata(file).map_err(failed("read", file))?.len();
         if size_bytes > binary::BYTES_MAX {
-            return refuse(format!("{} is too large to be kontiki", file.display()));
+            return Err(Error::TooLarge);
         }
         binary::make_directory()?;
         // The copy is checked, so that the file cannot change in between.
@@ -100,9 +129,7 @@ impl Administrator {
         // This command may be another binary than the service's, such as that of a package.
         let running = binary::version(Path::new(BINARY)).await?;
         if is_older(&version, &running) {
-            return refuse(format!(
-                "{version} is older than {running}, and may not understand what the cluster has stored"
-            ));
+            return Err(Error::Downgrade { version, running });
         }
         let spec = Spec {
             id: uuid::Uuid::new_v4().to_string(),
@@ -122,8 +149,7 @@ impl Administrator {
     pub async fn begin(&self, proposal: Proposal) -> Result<Spec, Error> {
         let Proposal { mut spec, copy, last, .. } = proposal;
         let backup = operations::backup::now(&self.data_dir).await;
-        let backup =
-            backup.map_err(|why| Error::Refused(format!("no backup, so no upgrade: {}", chain(&why))))?;
+        let backup = backup.map_err(|why| Refusal::Backup(why.into()))?;
         spec.backup = backup.location;
         // A binary that runs keeps its file.
         if !binary::is_present(&spec).await? {
@@ -146,7 +172,7 @@ impl Administrator {
                     sleep(POLL).await
                 }
                 Err(Refused { code: 409, .. }) => {
-                    return refuse("another upgrade has begun meanwhile".to_owned());
+                    return Err(Refusal::Superseded.into());
                 }
                 Err(why) => return Err(why.into()),
             }
@@ -159,11 +185,11 @@ impl Administrator {
         let started = Instant::now();
         loop {
             let Some(mut upgrade) = self.status().await? else {
-                return refuse("there has been no upgrade".to_owned());
+                return Err(Refusal::NoUpgrade.into());
             };
             upgrade.spec.machines.retain(|machine| skip.iter().all(|node| *machine != Machine::node(node)));
             if let Some(why) = objection(&upgrade, &self.cluster().await?, goal) {
-                return refuse(why);
+                return Err(why.into());
             }
             let patch = json!({"spec": {"goal": goal, "machines": upgrade.spec.machines}});
             match self.admin.call(|api| async move { api.merge_seen(&upgrade, patch).await }).await {
@@ -191,11 +217,11 @@ impl Administrator {
                     }
                     answered = Instant::now();
                 }
-                Ok(Some(_)) => return refuse("another upgrade has begun meanwhile".to_owned()),
+                Ok(Some(_)) => return Err(Refusal::Superseded.into()),
                 // This machine's server restarts too.
                 Ok(None) | Err(Error::Server(Connection { .. } | Refused { code: 429 | 500.., .. }))
                     if answered.elapsed() < silence_max => {}
-                Ok(None) => return refuse("the upgrade's object was deleted".to_owned()),
+                Ok(None) => return Err(Refusal::Deleted.into()),
                 Err(why) => return Err(why),
             }
             sleep(POLL).await;
@@ -208,47 +234,42 @@ impl Administrator {
     }
 }
 
-fn refuse<T>(why: String) -> Result<T, Error> {
-    Err(Error::Refused(why))
-}
-
 /// The machines that take part in their order, or why an upgrade cannot begin.
-fn order(cluster: &Cluster, skip: &[String]) -> Result<Vec<Machine>, String> {
+fn order(cluster: &Cluster, skip: &[String]) -> Result<Vec<Machine>, Refusal> {
     let skipped: Vec<Machine> = skip.iter().map(|name| Machine::node(name)).collect();
     if let Some(unknown) = skipped.iter().find(|node| !cluster.has(node)) {
-        return Err(format!("--skip: there is no {unknown}"));
+        return Err(Refusal::UnknownNode(unknown.clone()));
     }
     if let Some((server, _)) = cluster.servers.iter().find(|(_, server)| !server.is_live) {
-        return Err(format!("{server} is down: start it, or remove it with `kontiki leave --server`"));
+        return Err(Refusal::ServerDown(server.clone()));
     }
     let mut order: Vec<Machine> = servers_in_order(cluster).into_iter().cloned().collect();
     for (machine, node) in cluster.nodes.iter().filter(|(machine, _)| !skipped.contains(machine)) {
         if !node.is_ready {
-            return Err(format!("{machine} is not ready: repair it, or leave it out with --skip"));
+            return Err(Refusal::NodeNotReady(machine.clone()));
         }
         if node.architecture != binary::own_architecture() {
-            return Err(format!(
-                "{machine} has another architecture than this server: leave it out with --skip"
-            ));
+            return Err(Refusal::Architecture(machine.clone()));
         }
         order.push(machine.clone());
     }
     if order.len() > MACHINES_MAX {
-        return Err(format!("one upgrade takes at most {MACHINES_MAX} machines"));
+        return Err(Refusal::TooManyMachines);
     }
     Ok(order)
 }
 
 /// Why an upgrade cannot be given this goal.
-fn objection(upgrade: &Upgrade, cluster: &Cluster, goal: Goal) -> Option<String> {
+fn objection(upgrade: &Upgrade, cluster: &Cluster, goal: Goal) -> Option<Refusal> {
     match (goal, upgrade.status.phase) {
-        (Goal::Rollback, Phase::Finalizing | Phase::Finalized) => Some(format!(
-            "the upgrade was finalized; the only way back is to restore {}",
-            upgrade.spec.backup
-        )),
+        (Goal::Rollback, Phase::Finalizing | Phase::Finalized) => {
+            Some(Refusal::Finalized { backup: upgrade.spec.backup.clone() })
+        }
         (Goal::Rollback, _) | (Goal::Finalize, Phase::Finalizing | Phase::Finalized) => None,
-        (Goal::Finalize, Phase::Upgraded) => obstacle_to_finalizing(upgrade, cluster),
-        (Goal::Finalize | Goal::Upgrade, phase) => Some(format!("the upgrade is in the phase {phase:?}")),
+        (Goal::Finalize, Phase::Upgraded) => {
+            obstacle_to_finalizing(upgrade, cluster).map(|obstacle| Refusal::CannotFinalize { obstacle })
+        }
+        (Goal::Finalize | Goal::Upgrade, phase) => Some(Refusal::Phase(phase)),
     }
 }
 

@@ -28,7 +28,7 @@ const RETRY: Duration = Duration::from_secs(1);
 
 /// Where the binary of an upgrade is kept.
 pub(super) fn path(spec: &Spec) -> Result<PathBuf, Error> {
-    binary_file(&spec.sha256).ok_or_else(|| Error::Refused(format!("{:?} is no SHA-256", spec.sha256)))
+    binary_file(&spec.sha256).ok_or_else(|| Error::InvalidDigest { digest: spec.sha256.clone() })
 }
 
 /// Makes the directory. The server, which is not root, reads from it.
@@ -66,8 +66,8 @@ pub(super) fn check_space(size_bytes: u64, copies: u64) -> Result<(), Error> {
         let (free, needed) =
             (disk.f_bavail.saturating_mul(disk.f_frsize), size_bytes * copies + FREE_BYTES_MIN);
         if free < needed {
-            let (directory, free, needed) = (directory.display(), free >> 20, needed >> 20);
-            return Err(Error::Refused(format!("{directory} has {free} MiB free, and needs {needed} MiB")));
+            let (free_mib, needed_mib) = (free >> 20, needed >> 20);
+            return Err(Error::NoSpace { directory: directory.to_owned(), free_mib, needed_mib });
         }
     }
     Ok(())
@@ -76,7 +76,7 @@ pub(super) fn check_space(size_bytes: u64, copies: u64) -> Result<(), Error> {
 /// Downloads the binary, unless it is there.
 pub(super) async fn fetch(spec: &Spec, connection: &mut Connection) -> Result<(), Error> {
     if spec.size_bytes > BYTES_MAX {
-        return Err(Error::Refused(format!("the binary is larger than {BYTES_MAX} bytes")));
+        return Err(Error::TooLarge);
     }
     if is_present(spec).await? {
         return check_space(spec.size_bytes, 1);
@@ -91,7 +91,7 @@ pub(super) async fn fetch(spec: &Spec, connection: &mut Connection) -> Result<()
                 file.write_all(&part).map_err(failed("write", &partial.0))?;
                 (offset, progressed) = (offset + part.len() as u64, Instant::now());
             }
-            Ok(_) => return Err(Error::Refused("a server sent an empty part of the binary".to_owned())),
+            Ok(_) => return Err(Error::EmptyPart),
             Err(why) if progressed.elapsed() > STALL_MAX => return Err(why.into()),
             Err(_) => sleep(RETRY).await,
         }
@@ -130,10 +130,7 @@ impl Partial {
     pub(super) async fn keep(&self, spec: &Spec) -> Result<(), Error> {
         let sum = sha256(&self.0).await?;
         if sum != spec.sha256 {
-            return Err(Error::Refused(format!(
-                "the binary has the SHA-256 {sum} instead of {}",
-                spec.sha256
-            )));
+            return Err(Error::WrongDigest { found: sum, expected: spec.sha256.clone() });
         }
         self.make_executable()?;
         File::open(&self.0).and_then(|file| file.sync_all()).map_err(failed("sync", &self.0))?;
@@ -167,10 +164,7 @@ pub(super) async fn preflight(path: &Path) -> Result<String, Error> {
     let mut header = Vec::new();
     File::open(path).and_then(|file| file.take(20).read_to_end(&mut header)).map_err(failed("read", path))?;
     if let Some(other) = architecture(&header).filter(|other| *other != own_architecture()) {
-        return Err(Error::Refused(format!(
-            "the binary is for {other}, and this machine is {}",
-            own_architecture()
-        )));
+        return Err(Error::Architecture { binary: other, machine: own_architecture() });
     }
     let version = version(path).await?;
     output(path, &["config", "check"]).await?;
@@ -181,7 +175,7 @@ pub(super) async fn preflight(path: &Path) -> Result<String, Error> {
 pub(super) async fn version(path: &Path) -> Result<String, Error> {
     let said = output(path, &["version"]).await?;
     let version = said.strip_prefix("kontiki ").and_then(|rest| rest.split_whitespace().next());
-    let version = version.ok_or_else(|| Error::Refused("the binary is not kontiki".to_owned()))?;
+    let version = version.ok_or(Error::NotKontiki)?;
     Ok(version.to_owned())
 }
 
@@ -189,17 +183,13 @@ async fn output(path: &Path, arguments: &[&str]) -> Result<String, Error> {
     let mut command = tokio::process::Command::new(path);
     command.args(arguments).env_remove("NOTIFY_SOCKET").stdin(Stdio::null()).kill_on_drop(true);
     let which = if path == Path::new(BINARY) { "installed" } else { "new" };
-    let refuse = |why: String| {
-        Error::Refused(format!("`kontiki {}` of the {which} binary {why}", arguments.join(" ")))
-    };
-    let ended = timeout(PREFLIGHT_TIMEOUT, command.output()).await.map_err(|_| refuse("hangs".to_owned()))?;
-    let ended = ended.map_err(|why| refuse(format!("does not start: {why}")))?;
+    let name = || format!("`kontiki {}` of the {which} binary", arguments.join(" "));
+    let ended = timeout(PREFLIGHT_TIMEOUT, command.output()).await;
+    let ended = ended.map_err(|_| Error::CommandTimeout { command: name() })?;
+    let ended = ended.map_err(|source| Error::Spawn { command: name(), source })?;
     if !ended.status.success() {
-        return Err(refuse(format!(
-            "ends with {}: {}",
-            ended.status,
-            String::from_utf8_lossy(&ended.stderr).trim()
-        )));
+        let stderr = String::from_utf8_lossy(&ended.stderr).trim().to_owned();
+        return Err(Error::Command { command: name(), status: ended.status, stderr });
     }
     Ok(String::from_utf8_lossy(&ended.stdout).into_owned())
 }

@@ -14,26 +14,48 @@ mod crashes;
 mod participant;
 mod record;
 
-pub use administrator::{Administrator, Proposal};
+use std::{io, path::PathBuf, process::ExitStatus};
+
+pub use administrator::{Administrator, Proposal, Refusal};
 pub use participant::participate;
 pub use record::binary_to_start;
 
 /// Why an upgrade, or a step of it, cannot be done.
 #[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum Error {
-    /// A check has failed.
-    #[error("{0}")]
-    Refused(String),
-    /// A file of this machine.
     #[error(transparent)]
     File(#[from] kontiki::FileError),
-    /// A server was not reached, or said no.
     #[error(transparent)]
     Server(#[from] operations::http::Error),
-    /// The same for a machine, or its keys cannot be read.
     #[error(transparent)]
     Cluster(#[from] operations::join::Error),
-    /// The installed binary cannot be replaced.
     #[error(transparent)]
     Install(#[from] crate::install::Error),
+    #[error(transparent)]
+    Service(#[from] crate::service::Error),
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+    #[error("{digest:?} is no SHA-256")]
+    InvalidDigest { digest: String },
+    #[error("the binary has the SHA-256 {found} instead of {expected}")]
+    WrongDigest { found: String, expected: String },
+    #[error("{directory} has {free_mib} MiB free, and needs {needed_mib} MiB")]
+    NoSpace { directory: PathBuf, free_mib: u64, needed_mib: u64 },
+    #[error("the binary is larger than {} bytes", binary::BYTES_MAX)]
+    TooLarge,
+    #[error("a server sent an empty part of the binary")]
+    EmptyPart,
+    #[error("the binary is for {binary}, and this machine is {machine}")]
+    Architecture { binary: &'static str, machine: &'static str },
+    #[error("the binary is not kontiki")]
+    NotKontiki,
+    #[error("{version} is older than {running}, and may not understand what the cluster has stored")]
+    Downgrade { version: String, running: String },
+    #[error("{command} hangs")]
+    CommandTimeout { command: String },
+    #[error("{command} does not start")]
+    Spawn { command: String, source: io::Error },
+    #[error("{command} ends with {status}: {stderr}")]
+    Command { command: String, status: ExitStatus, stderr: String },
 }

@@ -23,7 +23,7 @@ use super::{
 use crate::{
     config::Role,
     install,
-    service::{self, BINARY, Supervisor},
+    service::{self, BINARY, Supervisor, Unhealthy},
 };
 
 /// Time between two requests for instructions: while this machine awaits its turn, and otherwise.
@@ -78,6 +78,23 @@ pub async fn participate(supervisor: Supervisor) {
     }
 }
 
+/// Why a binary is abandoned.
+#[derive(Debug, thiserror::Error)]
+enum Failure {
+    #[error(transparent)]
+    Start(#[from] service::Error),
+    #[error("the machine or its service restarted during the trial")]
+    Interrupted,
+    #[error("the {role} crashed{output}")]
+    Crashed { role: Role, output: String },
+    #[error("the {role} keeps crashing{output}")]
+    CrashLoop { role: Role, output: String },
+    #[error("no server has answered for {OUTAGE_MAX:?}")]
+    Outage(#[source] Unhealthy),
+    #[error("not healthy after {0:?}")]
+    Timeout(Duration, #[source] Unhealthy),
+}
+
 /// One role of this machine.
 struct Participant {
     supervisor: Supervisor,
@@ -109,10 +126,10 @@ impl Participant {
         let Ok(new) = binary::path(&instruction.spec) else { return };
         let runs_new = self.supervisor.child(self.role).binary == new;
         let failure = match report.state {
-            State::Trying => Some("the machine or its service restarted during the trial".to_owned()),
+            State::Trying => Some(Failure::Interrupted),
             State::Upgraded if runs_new => self.watch().await.err(),
             // A process of another binary was adopted.
-            State::Upgraded => self.restart(&new).await.err(),
+            State::Upgraded => self.restart(&new).await.err().map(Failure::from),
             State::Failed | State::Returned if runs_new => {
                 self.run_old(&instruction).await;
                 None
@@ -125,13 +142,13 @@ impl Participant {
     }
 
     /// Fails if a binary that has passed its trial has stopped working.
-    async fn watch(&mut self) -> Result<(), String> {
+    async fn watch(&mut self) -> Result<(), Failure> {
         if self.crashes.observe(self.supervisor.child(self.role).exits, Instant::now()) {
-            return Err(format!("the {} keeps crashing{}", self.role, self.last_error()));
+            return Err(Failure::CrashLoop { role: self.role, output: self.last_error() });
         }
         if self.role == Role::Server && self.last_contact.elapsed() > OUTAGE_MAX {
             let health = self.supervisor.health(self.role).await;
-            health.map_err(|why| format!("no server has answered for {OUTAGE_MAX:?}: {why}"))?;
+            health.map_err(Failure::Outage)?;
             self.last_contact = Instant::now();
         }
         Ok(())
@@ -215,30 +232,22 @@ impl Participant {
         let report = Report { state: State::Trying, message: String::new() };
         Record { instruction: instruction.clone(), report }.write(self.role)?;
         info!(role = %self.role, version = instruction.spec.version, "trying the new binary");
-        let tried = match self.restart(&new).await {
-            Ok(()) => self.prove(instruction).await,
-            Err(why) => Err(why),
-        };
-        match tried {
+        match self.prove(&new, instruction).await {
             Ok(()) => self.remember(instruction, State::Upgraded, String::new()),
             Err(why) => self.give_up(instruction, why).await,
         }
         Ok(())
     }
 
-    async fn give_up(&mut self, instruction: &Instruction, why: String) {
-        self.remember(instruction, State::Failed, why);
+    async fn give_up(&mut self, instruction: &Instruction, why: Failure) {
+        self.remember(instruction, State::Failed, chain(&why));
         self.run_old(instruction).await;
     }
 
     /// Returns when the old binary is healthy or has had its time, so that the next server does not restart earlier.
     async fn run_old(&mut self, instruction: &Instruction) {
-        let mut returned = self.restart(Path::new(BINARY)).await;
-        if returned.is_ok() {
-            returned = self.prove(instruction).await;
-        }
-        if let Err(why) = returned {
-            warn!(role = %self.role, why, "the old binary is not healthy either");
+        if let Err(why) = self.prove(Path::new(BINARY), instruction).await {
+            warn!(role = %self.role, why = chain(&why), "the old binary is not healthy either");
         }
     }
 
@@ -250,33 +259,34 @@ impl Participant {
         }
         install::place_binary(&binary::path(&instruction.spec)?)?;
         if self.state() != Some(State::Upgraded) {
-            self.restart(Path::new(BINARY)).await.map_err(Error::Refused)?;
+            self.restart(Path::new(BINARY)).await?;
         }
         self.remember(instruction, State::Committed, String::new());
         Ok(())
     }
 
     /// A server that leads hands its leadership over as it stops.
-    async fn restart(&mut self, binary: &Path) -> Result<(), String> {
+    async fn restart(&mut self, binary: &Path) -> Result<(), service::Error> {
         (self.crashes, self.last_contact) = (Crashes::default(), Instant::now());
-        self.supervisor.restart(self.role, binary).await.map_err(|why| chain(&why))
+        self.supervisor.restart(self.role, binary).await
     }
 
-    /// Waits until the process that was just started has been healthy for a while.
-    async fn prove(&self, instruction: &Instruction) -> Result<(), String> {
+    /// Restarts the role from `binary`, and waits until it has been healthy for a while.
+    async fn prove(&mut self, binary: &Path, instruction: &Instruction) -> Result<(), Failure> {
+        self.restart(binary).await?;
         let (started, limit) = (Instant::now(), Duration::from_secs(instruction.spec.timeout_seconds));
         let mut healthy_since = None;
         loop {
             sleep(PROBE).await;
             let health = self.supervisor.health(self.role).await;
             if self.supervisor.child(self.role).exits > 0 {
-                return Err(format!("the {} crashed{}", self.role, self.last_error()));
+                return Err(Failure::Crashed { role: self.role, output: self.last_error() });
             }
             match health {
                 Ok(()) if healthy_since.get_or_insert_with(Instant::now).elapsed() >= STABLE => return Ok(()),
                 Ok(()) => {}
                 Err(why) if started.elapsed() > limit => {
-                    return Err(format!("not healthy after {limit:?}: {why}"));
+                    return Err(Failure::Timeout(limit, why));
                 }
                 Err(_) => healthy_since = None,
             }

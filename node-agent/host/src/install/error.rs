@@ -1,0 +1,76 @@
+//! Why a machine cannot be installed or uninstalled.
+
+use std::{io, path::PathBuf};
+
+use crate::{
+    config::{self, FILE, Role},
+    service::{self, BINARY, Unhealthy},
+};
+
+/// Why a machine cannot be installed or uninstalled.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum Error {
+    #[error(transparent)]
+    Config(#[from] config::Error),
+    #[error(transparent)]
+    File(#[from] kontiki::FileError),
+    #[error(transparent)]
+    Cluster(#[from] operations::join::Error),
+    #[error(transparent)]
+    Pki(#[from] operations::pki::Error),
+    #[error(transparent)]
+    Service(#[from] service::Error),
+    #[error(transparent)]
+    Agent(#[from] kontiki::agent::Error),
+    #[error(transparent)]
+    Uninstall(#[from] super::Refusal),
+    #[error(transparent)]
+    Unhealthy(#[from] Unhealthy),
+    #[error("{}\n\nThe log ends with:\n{log}", client::error::chain(health))]
+    StartTimeout { health: Unhealthy, log: String },
+    #[error("{command} failed")]
+    Spawn { command: String, source: io::Error },
+    #[error("{command} failed: {stderr}")]
+    Command { command: String, stderr: String },
+    #[error("this needs root: run it with sudo")]
+    NotRoot,
+    #[error(
+        "this machine does not run systemd: write {FILE}, copy the binary to /usr/local/bin, and have your service manager start `kontiki run`"
+    )]
+    NoSystemd,
+    #[error("this machine is not ready, and nothing was changed:\n  {}", .0.iter().map(Obstacle::to_string).collect::<Vec<_>>().join("\n  "))]
+    Preflight(Vec<Obstacle>),
+    #[error("{file} sets `{key}` too, and would win: change it there")]
+    Overridden { key: String, file: PathBuf },
+    #[error("this machine is the first server of a cluster; to join another, run `kontiki uninstall` first")]
+    FirstServer,
+    #[error("--{given} needs --{missing}; `kontiki token create` on a server prints the whole command")]
+    MissingFlag { given: &'static str, missing: &'static str },
+    #[error(
+        "this machine has joined a cluster with another CA than the token's; to join anew, run `kontiki uninstall` first"
+    )]
+    OtherCluster,
+    #[error("this binary is not the service's: run `{BINARY} install`. `kontiki upgrade` changes the binary")]
+    OtherBinary,
+    #[error("this machine is a server: add --server, or run `kontiki uninstall` first")]
+    IsServer,
+    #[error("this machine is a node: `kontiki leave --node` removes it before --no-node")]
+    IsNode,
+    #[error("this machine is a node of a cluster: name one of its servers with --join")]
+    NodeWithoutServer,
+    #[error("the {0} has its data in {1}, which would be left behind")]
+    DataDirChanged(Role, PathBuf),
+    #[error("this machine is known as {name}: to rename it, run `kontiki uninstall` first")]
+    Renamed { name: String },
+}
+
+/// A failed preflight check.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum Obstacle {
+    #[error("a node needs `{binary}`: install the package {package}")]
+    MissingBinary { binary: &'static str, package: &'static str },
+    #[error("port {port}, for {purpose}, is in use: `ss -tlnp sport = {port}` shows by whom")]
+    PortInUse { port: u16, purpose: &'static str },
+}
