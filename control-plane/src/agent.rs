@@ -380,7 +380,8 @@ pub async fn clean_up(options: Options) -> Result<(), Error> {
         serving.await.map_err(|_| Error::Ended("the container runtime"))??;
         removed?;
         network.remove().await.map_err(Error::network)?;
-        runtime::remove::leftovers(&options.data_dir, &of.cgroup_parent)?;
+        let ours = ["run", "runtime", "agent", "agent/volumes"].map(|name| options.data_dir.join(name));
+        runtime::remove::leftovers(&ours, &of.cgroup_parent)?;
     }
     for proxy in options.proxies() {
         proxy.remove().await.map_err(Error::network)?;

@@ -11,6 +11,7 @@
 //!   rotate        new keys for a running cluster                           (`kontiki rotate`)
 //!   restore       a cluster from a backup, or from its last server         (`kontiki restore`)
 //!   upgrade       another binary for the whole cluster, and the way back   (`kontiki upgrade`)
+//!   data_dir      which files in a data directory are Kontiki's            (`kontiki install`, `uninstall`)
 //!   status        what answers now, seen from a server or a node           (`kontiki status`)
 //!   doctor        what is wrong with a machine, and how to mend it         (`kontiki doctor`)
 //!   disk_reserve  space that a server gives back when its disk is full     (`kontiki server`)
@@ -20,6 +21,8 @@
 
 #[cfg(feature = "cluster")]
 pub mod config;
+#[cfg(feature = "cluster")]
+pub mod data_dir;
 #[cfg(feature = "cluster")]
 pub mod disk_reserve;
 #[cfg(feature = "cluster")]

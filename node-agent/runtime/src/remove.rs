@@ -1,14 +1,56 @@
 //! Takes away what is left in the kernel when a node has been stopped for good: mounts below its directory, and its
 //! cgroups. Sandboxes must have been removed before; this is for what they shared, and for what a crash left.
 
-use std::path::Path;
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
 
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::sys::{cgroup::Layout, mounts};
 
-/// Unmounts everything below `directory` and removes the cgroup `group` with all below it. That nothing is there is
-/// success.
-pub fn leftovers(directory: &Path, group: &str) -> Result<()> {
-    mounts::unmount_below(directory)?;
+/// Unmounts everything inside `directories` and removes the cgroup `group` with all below it. That nothing is there is
+/// success. A mount at one of the directories is the operator's disk, and stays.
+pub fn leftovers(directories: &[PathBuf], group: &str) -> Result<()> {
+    unmount_inside(directories)?;
     Layout::detect()?.remove(group)
+}
+
+/// The mount points strictly below a canonical path, the oldest first.
+pub fn mounts_inside(directory: &Path) -> io::Result<Vec<PathBuf>> {
+    Ok(mounts::below(directory)?.into_iter().filter(|point| point != directory).collect())
+}
+
+fn unmount_inside(directories: &[PathBuf]) -> Result<()> {
+    for directory in directories {
+        let points = mounts_inside(directory).map_err(Error::file("reading", "/proc/self/mountinfo"))?;
+        for point in points.iter().rev().filter(|point| !directories.contains(point)) {
+            mounts::unmount(point)?;
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_operators_disks_stay_mounted() {
+        if !rustix::process::geteuid().is_root() {
+            test_support::skip("root");
+            return;
+        }
+        let root = tempfile::tempdir().unwrap();
+        let data = root.path().canonicalize().unwrap();
+        let points = ["", "photos", "agent", "agent/volumes", "agent/pod"].map(|name| data.join(name));
+        for point in &points {
+            std::fs::create_dir_all(point).unwrap();
+            mounts::tmpfs(point, "size=1m").unwrap();
+        }
+        unmount_inside(&points[2..4]).unwrap();
+        let mounted = mounts::below(&data).unwrap();
+        mounts::unmount_below(&data).unwrap();
+        assert_eq!(points.map(|point| mounted.contains(&point)), [true, true, true, true, false]);
+    }
 }

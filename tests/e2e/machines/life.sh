@@ -244,13 +244,17 @@ chapter_uninstall() {
 	await "the pod of the destroyed machine is gone" has_no_pods $lost
 	prints 'holds local persistent volumes' book n1 'sudo kontiki uninstall' || fail "uninstall does not protect the database's volume"
 	check_invariants
+	on n1 'touch /var/lib/kontiki-agent/dump.sql /etc/kontiki/notes'
 	book n1 'sudo kontiki uninstall --delete-volumes'
+	on n1 'rm /var/lib/kontiki-agent/dump.sql /etc/kontiki/notes' || fail "uninstall has deleted the operator's files"
+	on n1 'rmdir /var/lib/kontiki-agent'
 	for name in n2 "${servers[@]:1}"; do book "$name" 'sudo kontiki uninstall'; done
 	await "only the last server's Node is left" expect "the Nodes" "node/${servers[0]}" k get nodes --output name
 	# If there were other servers, this write needs them to have left the store too.
 	k create configmap after-uninstall
 	book "${servers[0]}" 'sudo kontiki uninstall --delete-cluster'
 	for name in $(machines); do
+		on "$name" 'rm -f /etc/kontiki/s3-credentials /etc/kontiki/server.json; [ ! -d /etc/kontiki ] || rmdir /etc/kontiki'
 		footprint "$name" | diff "$MACHINES/$name/footprint" - || fail "uninstall has left this on $name"
 	done
 }

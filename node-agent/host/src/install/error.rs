@@ -63,6 +63,8 @@ pub enum Error {
     DataDirChanged(Role, PathBuf),
     #[error("this machine is known as {name}: to rename it, run `kontiki uninstall` first")]
     Renamed { name: String },
+    #[error(transparent)]
+    DataDir(#[from] crate::data_dir::Error),
 }
 
 /// A failed preflight check.

@@ -13,7 +13,7 @@ use nix::unistd::{Uid, User};
 use operations::{files::write_private, pki::Pki};
 use tracing::warn;
 
-use super::{Error, removed};
+use super::Error;
 use crate::{
     config::{Config, KUBECONFIG, Role},
     service::failed,
@@ -77,7 +77,7 @@ pub(super) fn remove_links() -> Result<(), Error> {
     for user in [user(), by_id(0), owner].into_iter().flatten() {
         let link = user.dir.join(".kube/config");
         if is_ours(&link) {
-            removed(&link, fs::remove_file(&link))?;
+            crate::data_dir::remove(&link)?;
             // Only if it is empty.
             let _ = fs::remove_dir(user.dir.join(".kube"));
         }

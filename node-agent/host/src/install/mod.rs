@@ -8,7 +8,7 @@ mod machine;
 mod uninstall;
 
 use std::{
-    fs, io,
+    fs,
     os::unix::fs::PermissionsExt as _,
     path::Path,
     process::{Command, Stdio},
@@ -137,6 +137,9 @@ pub fn complete(mut settings: Config) -> Result<Config, Error> {
 /// The binary of a service that runs is not replaced: that is an upgrade.
 pub fn write(settings: &Config) -> Result<Config, Error> {
     let config = preview(settings)?;
+    if config.has(Role::Agent) {
+        crate::data_dir::claim_for_agent(&config)?;
+    }
     if !is_running() || !Path::new(BINARY).exists() {
         place_binary(Path::new("/proc/self/exe"))?;
     }
@@ -335,12 +338,4 @@ fn make_public_dir(dir: &Path) -> Result<(), Error> {
 fn set_mode(path: &Path, mode: u32) -> Result<(), Error> {
     Ok(fs::set_permissions(path, fs::Permissions::from_mode(mode))
         .map_err(failed("change the mode of", path))?)
-}
-
-/// Success, also if there was nothing to remove.
-fn removed(path: &Path, outcome: io::Result<()>) -> Result<(), Error> {
-    match outcome {
-        Err(why) if why.kind() != io::ErrorKind::NotFound => Err(failed("remove", path)(why).into()),
-        Ok(()) | Err(_) => Ok(()),
-    }
 }

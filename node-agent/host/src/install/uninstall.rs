@@ -14,10 +14,11 @@ use futures::future::join_all;
 use kontiki::agent;
 use operations::{files, join::server};
 
-use super::{Error, UNIT_DIR, kubeconfig, removed, require_root, stop, systemctl};
+use super::{Error, UNIT_DIR, kubeconfig, require_root, stop, systemctl};
 use crate::{
     config::{self, Config, Role},
-    service::{self, BINARY, Lock, RUN_DIR, UNIT, failed},
+    data_dir,
+    service::{BINARY, Lock, RUN_DIR, UNIT},
 };
 
 /// In a server's data directory: it is no member any more.
@@ -65,8 +66,6 @@ pub enum Refusal {
     #[error("this machine's server cannot leave the cluster: {}\nStart it with `systemctl start kontiki`. To delete its data anyway, \
          which may be the last copy, add --force", chain(.0))]
     ServerCannotLeave(QuorumError),
-    #[error("{0} is still mounted: unmount it, and run this again")]
-    Mounted(PathBuf),
 }
 
 /// Why the store's members are unknown.
@@ -132,8 +131,7 @@ pub async fn uninstall(consent: Consent, progress: &(dyn Fn(&str) + Sync)) -> Re
         Departure::None
     };
     let volumes = agent_dir.join(VOLUMES);
-    let has_volumes = fs::read_dir(&volumes).is_ok_and(|mut entries| entries.next().is_some());
-    if has_volumes && !consent.delete_volumes && departure != Departure::DeleteCluster {
+    if has_entries(&volumes) && !consent.delete_volumes && departure != Departure::DeleteCluster {
         return Err(Refusal::Volumes(volumes).into());
     }
 
@@ -187,7 +185,10 @@ pub async fn uninstall(consent: Consent, progress: &(dyn Fn(&str) + Sync)) -> Re
 /// The options of a node that may have left something in the kernel.
 fn remaining_node(config: &Config) -> Result<Option<agent::Options>, Error> {
     let data_dir = config.data_dir(Role::Agent);
-    if config.get("agent-server").is_none() || !data_dir.join("runtime").exists() {
+    if config.get("agent-server").is_none()
+        || !data_dir.join("runtime").exists()
+        || !data_dir::is_claimed(&data_dir, Role::Agent)
+    {
         return Ok(agent::last_options(&data_dir)?);
     }
     // One that was given certificates has not joined, and has kept no options. Nothing is sent to the server.
@@ -244,61 +245,33 @@ fn decide(quorum: Result<Quorum, QuorumError>, consent: Consent) -> Result<Depar
 
 fn remove_files(config: &Config, unit: &Path, progress: &(dyn Fn(&str) + Sync)) -> Result<(), Error> {
     for role in Role::ALL {
-        let dir = config.data_dir(role);
-        // A directory that the operator has named may have been the wrong one.
-        let is_ours = dir == Config::default().data_dir(role)
-            || match role {
-                Role::Server => service::is_of_server(&dir),
-                Role::Agent => holds_only_an_agent(&dir),
-            };
-        if is_ours {
-            remove_tree(&dir)?;
-        } else if dir.exists() {
-            progress(&format!("{} holds other files too, and is left as it is", dir.display()));
-        }
+        data_dir::clear(config, role)?;
     }
     kubeconfig::remove_links()?;
-    removed(unit, fs::remove_file(unit))?;
-    let drop_ins = Path::new(UNIT_DIR).join(format!("{UNIT}.d"));
-    for dir in [drop_ins.as_path(), Path::new(UPGRADE_DIR), Path::new(RUN_DIR), Path::new(config::DIR)] {
-        if dir.is_symlink() {
-            // It may lead into the operator's repository.
-            removed(dir, fs::remove_file(dir))?;
-        } else {
-            remove_tree(dir)?;
-        }
+    let config_dir = Path::new(config::DIR);
+    for path in [unit, UPGRADE_DIR.as_ref(), RUN_DIR.as_ref(), config::KUBECONFIG.as_ref()] {
+        data_dir::remove(path)?;
+    }
+    // A symlink may lead into the operator's repository, where the file must stay.
+    data_dir::remove(if config_dir.is_symlink() { config_dir } else { config::FILE.as_ref() })?;
+    for dir in [config_dir.join("manifests"), config::ADDITIONS.into(), config_dir.into()] {
+        // Fails unless the directory is empty.
+        let _ = fs::remove_dir(dir);
+    }
+    let settings = [config_dir.to_owned(), unit.with_extension("service.d")];
+    for dir in
+        Role::ALL.map(|role| config.data_dir(role)).iter().chain(&settings).filter(|dir| has_entries(dir))
+    {
+        progress(&format!("{} holds other files, which are left as they are", dir.display()));
     }
     systemctl(&["daemon-reload"])?;
     // Fails unless the unit had.
     let _ = systemctl(&["reset-failed", UNIT]);
-    removed(Path::new(BINARY), fs::remove_file(BINARY))
+    Ok(data_dir::remove(BINARY.as_ref())?)
 }
 
-/// The agent takes any directory, so one that has directories of other names is shared.
-fn holds_only_an_agent(dir: &Path) -> bool {
-    const KNOWN: [&str; 9] =
-        ["agent", "cdi", "dns", "images", "ingress", "lost+found", "pki", "run", "runtime"];
-    let is_known =
-        |entry: fs::DirEntry| !entry.path().is_dir() || KNOWN.iter().any(|name| entry.file_name() == *name);
-    dir.join("runtime").exists() && fs::read_dir(dir).is_ok_and(|entries| entries.flatten().all(is_known))
-}
-
-/// Never reaches into a mount, which may be somebody's network volume. A directory that is a mount point itself is emptied.
-fn remove_tree(dir: &Path) -> Result<(), Error> {
-    let real = files::resolve(dir);
-    let table = fs::read_to_string("/proc/self/mountinfo").map_err(failed("read", "/proc/self/mountinfo"))?;
-    if let Some(mount) = mount_points(&table).find(|mount| mount.starts_with(&real) && *mount != real) {
-        return Err(Refusal::Mounted(mount).into());
-    }
-    match fs::remove_dir_all(&real) {
-        Err(why) if why.kind() == std::io::ErrorKind::ResourceBusy => Ok(()),
-        outcome => removed(&real, outcome),
-    }?;
-    if dir.is_symlink() { removed(dir, fs::remove_file(dir)) } else { Ok(()) }
-}
-
-fn mount_points(mountinfo: &str) -> impl Iterator<Item = PathBuf> {
-    mountinfo.lines().filter_map(|line| line.split(' ').nth(4)).map(|path| path.replace("\\040", " ").into())
+fn has_entries(dir: &Path) -> bool {
+    fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_some())
 }
 
 #[cfg(test)]

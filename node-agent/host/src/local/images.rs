@@ -60,6 +60,7 @@ pub async fn import(nodes: &Nodes, file: &Path) -> Result<Vec<String>, Error> {
     let name = file.file_name().ok_or_else(|| Error::NoArchive(file.to_owned()))?;
     state::make_dir(&nodes.archives)?;
     let names = names_in(&nodes.archives.with_file_name("importing"), file)?;
+    crate::data_dir::record_import(&nodes.archives, name.as_ref())?;
     let copied = std::fs::copy(file, nodes.archives.join(name));
     copied.map_err(|source| Error::File { action: "copy", path: file.to_owned(), source })?;
     let deadline = Instant::now() + IMPORT_TIMEOUT;

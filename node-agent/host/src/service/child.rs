@@ -25,7 +25,7 @@ use serde_json::Value;
 use super::{Error, failed, health};
 use crate::{
     config::{self, Config, Flags, Role, SERVER_USER},
-    program, restore,
+    data_dir, program, restore,
 };
 
 /// Where an installed server offers the etcd API to `kontiki snapshot` and its like, unless `listen-etcd` is set.
@@ -114,7 +114,7 @@ fn is_ipv6_first(cidrs: &str) -> bool {
     cidrs.split(',').next().is_some_and(|first| first.contains(':'))
 }
 
-/// Makes the data directory. One with other files is refused, as all in it changes its owner, and is deleted by `uninstall`.
+/// Makes the data directory. One with other files is refused, as all in it changes its owner.
 fn claim(dir: &Path) -> Result<(), Error> {
     if let Some(parent) = dir.parent() {
         // Unlike the directory itself, these must let the server's user through.
@@ -122,18 +122,13 @@ fn claim(dir: &Path) -> Result<(), Error> {
     }
     files::make_dir(dir)?;
     let mut entries = fs::read_dir(dir).map_err(failed("read", dir))?.flatten();
-    if !is_of_server(dir) && entries.any(|entry| entry.file_name() != "lost+found") {
+    // The operator may supply the CA.
+    let is_ours = data_dir::is_claimed(dir, Role::Server) || dir.join("pki/ca.key").exists();
+    if !is_ours && entries.any(|entry| entry.file_name() != "lost+found") {
         return Err(Error::SharedDirectory(dir.to_owned()));
     }
     let user = Some(SERVER_USER);
     Ok(lchown(files::resolve(dir), user, user).map_err(failed("change the owner of", dir))?)
-}
-
-/// Whether a server has used this directory, or a backup was restored to it.
-pub(crate) fn is_of_server(dir: &Path) -> bool {
-    fs::metadata(dir).is_ok_and(|dir| dir.uid() == SERVER_USER)
-        || dir.join("pki/ca.key").exists()
-        || dir.join("store").is_dir() && dir.join("audit").is_dir()
 }
 
 /// Files that root has put there, such as a restored backup, become the server's. Returns the first failure, after it has tried all.
@@ -184,6 +179,7 @@ fn become_server(kept: CapabilitySet) -> io::Result<()> {
 
 fn prepare_agent(config: &mut Config) -> Result<(), Error> {
     let dir = config.data_dir(Role::Agent);
+    data_dir::claim_for_agent(config)?;
     config.set("agent-data-dir", dir.display().to_string());
     if !config.has(Role::Server) || config.get("agent-server").is_some() {
         return Ok(());

@@ -20,7 +20,6 @@ mod systemd;
 use std::{io, path::PathBuf, time::Duration};
 
 use async_recursion::async_recursion as boxed;
-pub(crate) use child::is_of_server;
 pub use child::{STORE_ADDRESS, prepare_child};
 use client::error::chain;
 use futures::future::BoxFuture;
@@ -79,6 +78,8 @@ pub enum Error {
     NoSuchRole(Role),
     #[error("the {0} does not end, even after SIGKILL")]
     Unkillable(Role),
+    #[error(transparent)]
+    DataDir(#[from] crate::data_dir::Error),
 }
 
 /// Runs the roles of this machine until `stop`, and then stops them. Containers go on.

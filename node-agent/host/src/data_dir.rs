@@ -1,0 +1,231 @@
+//! Which files in a data directory are Kontiki's (invariant D1).
+//!
+//! A data directory may be a symlink or a mount point, and may hold the operator's files too. Kontiki owns a fixed set of names in it,
+//! and only after a role has claimed it. A claim fails if one of those names is taken.
+
+use std::{
+    fs,
+    io::{self, Write as _},
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+};
+
+use kontiki::FileError;
+use operations::files;
+
+use crate::{
+    config::{Config, Role, SERVER_USER},
+    service::failed,
+};
+
+/// Marks a directory that an agent has claimed.
+const CLAIM: &str = ".kontiki-agent";
+/// Lists the archives that `kontiki image import` created in `images`. The other files there are the operator's.
+const IMPORTED: &str = "imported-images";
+/// What a crash during an atomic write leaves.
+const TEMPORARY: &str = ".*.kontiki.tmp";
+
+/// The names that an agent creates. `*` matches any text.
+const AGENT_NAMES: &[&str] = &[
+    TEMPORARY,
+    "address.json",
+    "agent",
+    "agent.lock",
+    "clusterset-wireguard.key",
+    "dns",
+    IMPORTED,
+    "importing",
+    "ingress.sock",
+    "joined.json",
+    "left",
+    "no-network-policies",
+    "options.json",
+    "pki",
+    "run",
+    "runtime",
+    "wireguard.key",
+    CLAIM,
+];
+/// The names that a server creates.
+const SERVER_NAMES: &[&str] = &[
+    TEMPORARY,
+    "address.json",
+    "audit",
+    "backup-state",
+    "backups",
+    "charts",
+    "config.yaml",
+    "disk-reserve",
+    "joined.json",
+    "left",
+    "recovering",
+    "restoring",
+    "s3-credentials",
+    "store",
+    "store-before-*",
+    "tls",
+    "pki",
+];
+
+/// Why a data directory cannot be claimed or cleared.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum Error {
+    #[error(transparent)]
+    File(#[from] FileError),
+    #[error("{0} exists, and the agent needs that name: move it, or choose another --agent-data-dir")]
+    NameTaken(PathBuf),
+    #[error("{0} is still mounted: unmount it, and run this again")]
+    Mounted(PathBuf),
+}
+
+/// Whether a role has used this directory, or a backup was restored to it.
+pub(crate) fn is_claimed(dir: &Path, role: Role) -> bool {
+    let has = |names: &[&str]| names.iter().all(|name| dir.join(name).exists());
+    match role {
+        Role::Server => {
+            fs::metadata(dir).is_ok_and(|dir| dir.uid() == SERVER_USER)
+                || has(&["pki/ca.key", "pki/store-ca.key"])
+                || has(&["store/raft"])
+        }
+        // An agent that was started by hand leaves no marker.
+        Role::Agent => {
+            has(&[CLAIM]) || has(&["joined.json", "pki/client.key"]) || has(&["runtime", "agent/format"])
+        }
+    }
+}
+
+/// Claims the agent's directory, and creates it if necessary.
+pub(crate) fn claim_for_agent(config: &Config) -> Result<(), Error> {
+    let dir = config.data_dir(Role::Agent);
+    if is_claimed(&dir, Role::Agent) {
+        return Ok(());
+    }
+    match reserved(config, Role::Agent)?.into_iter().find(|path| path.extension() != Some("tmp".as_ref())) {
+        Some(taken) => Err(Error::NameTaken(taken)),
+        None => Ok(files::write_private(&dir.join(CLAIM), b"")?),
+    }
+}
+
+/// Records that Kontiki is about to create the archive `name` in the directory `images`.
+pub(crate) fn record_import(images: &Path, name: &Path) -> Result<(), FileError> {
+    if images.join(name).exists() {
+        return Ok(());
+    }
+    let path = images.with_file_name(IMPORTED);
+    let list = fs::File::options().create(true).append(true).open(&path);
+    list.and_then(|mut list| writeln!(list, "{}", name.display())).map_err(failed("write", path))
+}
+
+/// Deletes a role's files. The directory itself is deleted only if it is then empty, and neither a symlink nor a mount point.
+pub(crate) fn clear(config: &Config, role: Role) -> Result<(), Error> {
+    let dir = config.data_dir(role);
+    if !is_claimed(&dir, role) {
+        return Ok(());
+    }
+    if role == Role::Agent {
+        let (images, list) = (dir.join("images"), fs::read_to_string(dir.join(IMPORTED)).unwrap_or_default());
+        for name in list.lines().filter_map(|line| Path::new(line).file_name()) {
+            remove(&images.join(name))?;
+        }
+        let _ = fs::remove_dir(images);
+    }
+    reserved(config, role)?.iter().try_for_each(|path| remove(path))?;
+    let _ = fs::remove_dir(dir);
+    Ok(())
+}
+
+/// Deletes a file, a symlink or a tree, if it exists. A mount point is emptied; a mount below it, such as a network volume, is an error.
+pub(crate) fn remove(path: &Path) -> Result<(), Error> {
+    let outcome = if path.is_dir() && !path.is_symlink() {
+        let mounts = runtime::remove::mounts_inside(&files::resolve(path));
+        if let Some(mount) = mounts.map_err(failed("list the mounts in", path))?.pop() {
+            return Err(Error::Mounted(mount));
+        }
+        fs::remove_dir_all(path)
+    } else {
+        fs::remove_file(path)
+    };
+    match outcome {
+        Err(why) if matches!(why.kind(), io::ErrorKind::NotFound | io::ErrorKind::ResourceBusy) => Ok(()),
+        outcome => Ok(outcome.map_err(failed("remove", path))?),
+    }
+}
+
+/// The existing entries with a role's names, in the order of the table: the claim is last, so an interrupted [`clear`] can be repeated.
+fn reserved(config: &Config, role: Role) -> Result<Vec<PathBuf>, FileError> {
+    let (dir, names) = (config.data_dir(role), if role == Role::Agent { AGENT_NAMES } else { SERVER_NAMES });
+    let entries: Vec<fs::DirEntry> = match fs::read_dir(&dir).and_then(Iterator::collect) {
+        Err(why) if why.kind() == io::ErrorKind::NotFound => Vec::new(),
+        entries => entries.map_err(failed("read", &dir))?,
+    };
+    let matches = |entry: &fs::DirEntry, pattern: &str| {
+        // A crash may have left the temporary file of an atomic write.
+        let name = entry.file_name().to_string_lossy().trim_end_matches(".new").to_owned();
+        pattern.strip_suffix('*').map_or(name == pattern, |prefix| name.starts_with(prefix))
+    };
+    let found = names.iter().flat_map(|name| entries.iter().filter(move |entry| matches(entry, name)));
+    // These certificates are supplied by the operator.
+    let supplied = config.text("agent-pki-dir").map(|keys| files::resolve(keys.as_ref()));
+    Ok(found.map(fs::DirEntry::path).filter(|path| Some(files::resolve(path)) != supplied).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    fn config(dir: &Path) -> Config {
+        Config::parse(&format!("data-dir: {dir:?}\nagent-data-dir: {dir:?}"), Path::new("")).unwrap()
+    }
+
+    fn create(dir: &Path, names: &[&str]) {
+        for path in names.iter().map(|name| dir.join(name)) {
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, "").unwrap();
+        }
+    }
+
+    #[test]
+    fn the_operators_files_stay_in_a_shared_directory_also_behind_a_symlink() {
+        let foreign = ["dump.sql", "photos/1.jpg", "images/vm.qcow2", "images/own.tar"];
+        let ours = ["pki/ca.crt", "runtime/layer", "joined.json", "images/imported.tar"];
+        for name in ["disk", "link"] {
+            let root = tempfile::tempdir().unwrap();
+            let (disk, dir) = (root.path().join("disk"), root.path().join(name));
+            create(&disk, &foreign);
+            symlink(&disk, root.path().join("link")).unwrap();
+            claim_for_agent(&config(&dir)).unwrap();
+            for archive in ["own.tar", "imported.tar"] {
+                record_import(&dir.join("images"), archive.as_ref()).unwrap();
+            }
+            create(&dir, &ours);
+            create(&dir, &["added-later"]);
+            symlink("photos", dir.join("agent")).unwrap();
+            clear(&config(&dir), Role::Agent).unwrap();
+            assert_eq!(foreign.map(|name| dir.join(name).exists()), [true; 4]);
+            assert_eq!(ours.map(|name| dir.join(name).exists()), [false; 4]);
+            assert_eq!(fs::read_dir(dir).unwrap().count(), 4);
+        }
+    }
+
+    #[test]
+    fn a_directory_in_which_our_names_are_taken_is_neither_claimed_nor_cleared() {
+        let (dir, foreign) = (tempfile::tempdir().unwrap(), ["pki/ca.key", "backups/dump.sql"]);
+        create(dir.path(), &foreign);
+        assert!(matches!(claim_for_agent(&config(dir.path())), Err(Error::NameTaken(_))));
+        Role::ALL.into_iter().try_for_each(|role| clear(&config(dir.path()), role)).unwrap();
+        assert_eq!(foreign.map(|name| dir.path().join(name).exists()), [true; 2]);
+    }
+
+    #[test]
+    fn a_servers_directory_is_deleted_unless_it_holds_other_files() {
+        for (file, stays) in [("dump.sql", true), ("store-before-1/log", false)] {
+            let dir = tempfile::tempdir().unwrap();
+            create(dir.path(), &["store/raft/log", "pki/ca.key", file]);
+            clear(&config(dir.path()), Role::Server).unwrap();
+            assert_eq!(["", file, "store"].map(|name| dir.path().join(name).exists()), [stays, stays, false]);
+        }
+    }
+}
