@@ -71,6 +71,11 @@ pub enum Error {
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum Obstacle {
+    #[error(
+        "the service would load {library} as root, and other users can write to {writable}: use a release binary, or build \
+         against a library that only root can change"
+    )]
+    ReplaceableLibrary { library: PathBuf, writable: PathBuf },
     #[error("a node needs `{binary}`: install the package {package}")]
     MissingBinary { binary: &'static str, package: &'static str },
     #[error("port {port}, for {purpose}, is in use: `ss -tlnp sport = {port}` shows by whom")]

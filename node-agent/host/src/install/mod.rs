@@ -4,6 +4,7 @@
 
 mod error;
 mod kubeconfig;
+mod libraries;
 mod machine;
 mod uninstall;
 
