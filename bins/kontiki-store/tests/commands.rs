@@ -177,6 +177,8 @@ async fn a_member_on_one_core_serves_watches_and_stops() {
     let whole = lone_member(&client, directory.path());
     let mut member = Command::new("taskset");
     member.args(["-c", core]).arg(whole.get_program()).args(whole.get_args());
+    let socket = tempfile::Builder::new().make(|path| tokio::net::UnixDatagram::bind(path)).unwrap();
+    member.env("NOTIFY_SOCKET", socket.path());
     let member = tokio::process::Command::from(member)
         .stdin(Stdio::null())
         .stderr(Stdio::piped())
@@ -185,6 +187,9 @@ async fn a_member_on_one_core_serves_watches_and_stops() {
     let mut member = member.unwrap();
     let mut said = tokio::io::BufReader::new(member.stderr.take().unwrap()).lines();
     while !said.next_line().await.unwrap().expect("it ends before it serves").contains("serving") {}
+    let mut state = [0; 7];
+    socket.as_file().recv(&mut state).await.unwrap();
+    assert_eq!(&state, b"READY=1");
     assert_eq!(run(&client, "kv put a 1", "").await, ("OK\n".to_owned(), String::new(), 0));
     let mut writers = tokio::task::JoinSet::new();
     for number in 0..8 {

@@ -15,7 +15,6 @@ mod health;
 mod lock;
 mod store;
 mod supervisor;
-mod systemd;
 
 use std::{io, path::PathBuf, time::Duration};
 
@@ -27,11 +26,12 @@ pub(crate) use health::node_options;
 pub use health::{ProbeError, Unhealthy, health, node_client};
 pub use lock::{Lock, last_error, pid};
 pub(crate) use lock::{forget_errors, kill_children, started};
+use sd_notify::NotifyState;
 pub use store::aim_at_installed_store;
 pub use supervisor::{Child, Supervisor};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
-use tracing::info;
+use tracing::{info, warn};
 
 use crate::config::{self, Config, Role};
 
@@ -101,7 +101,7 @@ pub async fn run(
     }
     tasks.spawn(report_readiness(supervisor.clone()));
     stop.run_until_cancelled(supervisor.supervise()).await;
-    systemd::notify("STOPPING=1");
+    notify(&[NotifyState::Stopping]);
     tasks.shutdown().await;
     supervisor.stop().await;
     Ok(())
@@ -111,12 +111,18 @@ pub async fn run(
 async fn report_readiness(supervisor: Supervisor) {
     for role in supervisor.config().roles() {
         while let Err(why) = supervisor.health(role).await {
-            systemd::notify(&format!("STATUS={}", chain(&why).replace('\n', "; ")));
+            notify(&[NotifyState::Status(&chain(&why).replace('\n', "; "))]);
             tokio::time::sleep(READY_POLL).await;
         }
     }
     info!("this machine is ready");
-    systemd::notify("READY=1\nSTATUS=");
+    notify(&[NotifyState::Ready, NotifyState::Status("")]);
+}
+
+fn notify(states: &[NotifyState<'_>]) {
+    if let Err(error) = sd_notify::notify(states) {
+        warn!(%error, "cannot notify systemd");
+    }
 }
 
 /// Makes the error of an action on a file.

@@ -10,7 +10,6 @@ mod config_file;
 mod disk_space;
 mod flags;
 mod ignored_flags;
-mod systemd;
 
 use std::convert::Infallible;
 
@@ -39,7 +38,9 @@ pub async fn run(flags: Flags, shutdown: CancellationToken) -> Result<(), Error>
         () = shutdown.cancelled() => return Ok(()),
     };
     tracing::info!(member = %server.handle().member_id(), cluster = format!("{:x}", server.handle().cluster_id()), %clients, %peer, "serving");
-    systemd::notify_ready();
+    if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
+        tracing::warn!(%error, "cannot notify systemd");
+    }
     tokio::select! {
         ended = server.run(shutdown) => ended,
         never = release_startup_code() => match never {},
