@@ -5,6 +5,7 @@ use host::program;
 use jiff::SignedDuration;
 use kontiki::multicluster::admin;
 use operations::join::{Invitation, clusterset::Administrator};
+use store_ctl::Table;
 
 use crate::{location::Location, logs::harmless};
 
@@ -121,12 +122,12 @@ fn show(status: &admin::Status) {
     if let Some(why) = hub_failure.as_deref().map(harmless) {
         println!("The hub cannot be used: {why}. This is what it said last.");
     }
-    let width = members.iter().map(|member| member.name.len()).fold(4, usize::max) + 3;
-    println!("\n{:<width$}{:<10}{:<23}POD CIDRS", "NAME", "HEALTHY", "SINCE");
+    let mut table = Table::new(&["NAME", "HEALTHY", "SINCE", "POD CIDRS"]);
     for member in members {
         let since = member.health_changed.map(|since| since.to_string()).unwrap_or_default();
         let cidrs: Vec<String> = member.pod_cidrs.iter().map(ToString::to_string).collect();
         let healthy = if member.is_healthy { "yes" } else { "no" };
-        println!("{:<width$}{healthy:<10}{since:<23}{}", member.name, cidrs.join(","));
+        table.row(&[&member.name, &healthy, &since, &cidrs.join(",")]);
     }
+    println!("\n{table}");
 }

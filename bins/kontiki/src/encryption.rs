@@ -2,6 +2,7 @@
 
 use clap::{Args, Subcommand};
 use host::{local::encryption, program};
+use store_ctl::Table;
 
 use crate::location::Location;
 
@@ -42,16 +43,18 @@ impl Encryption {
     fn status(&self) -> anyhow::Result<()> {
         let (dir, port) = self.location.find()?;
         let overview = program::block_on(encryption::overview(&dir, port))??;
-        println!("{:<40}WRITES", "KEY");
+        let mut table = Table::new(&["KEY", "WRITES"]);
         for key in &overview.keys {
-            println!("{:<40}{}", key.key, key.writes.join(", "));
+            table.row(&[&key.key, &key.writes.join(", ")]);
         }
-        println!("\n{:<40}{:<40}OBJECTS", "RESOURCE", "STORED WITH");
+        println!("{table}");
+        let mut table = Table::new(&["RESOURCE", "STORED WITH", "OBJECTS"]);
         for resource in &overview.resources {
             for (key, count) in &resource.objects {
-                println!("{:<40}{key:<40}{count}", resource.resource);
+                table.row(&[&resource.resource, key, count]);
             }
         }
+        println!("\n{table}");
         if overview.outdated > 0 {
             println!(
                 "\n{} objects are not stored as the configuration says; `rewrite` changes that",

@@ -8,6 +8,7 @@ use host::program;
 use http::Method;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use store_ctl::Table;
 
 use crate::cluster::{Api, Cluster};
 
@@ -205,11 +206,14 @@ impl History {
             }
             (user, impersonator) => format!("{impersonator} as {user}"),
         };
-        let width = entries.iter().map(|entry| user(entry).chars().count()).max().unwrap_or(0).max(4);
-        let mut lines = vec![format!("{:<10}{:<22}{:<width$}  CHANGE", "REVISION", "TIME", "USER")];
+        let mut table = Table::new(&["REVISION", "TIME", "USER", "CHANGE"]);
         for entry in &entries {
             let (time, what) = (format!("{:.0}", entry.time), happened(entry.action, &entry.object));
-            lines.push(format!("{:<9} {time:<22}{:<width$}  {what}", entry.revision, user(entry)));
+            table.row(&[&entry.revision, &time, &user(entry), &what]);
+        }
+        let mut lines = table.lines();
+        for (row, entry) in lines.split_off(1).into_iter().zip(&entries) {
+            lines.push(row);
             lines.extend(details(&entry.fields, entry.note.as_deref()));
         }
         if before.is_some() {

@@ -10,6 +10,7 @@ use host::{
     program, service,
 };
 use runtime::image::build::{self, Recipe};
+use store_ctl::Table;
 
 /// Build, import and list container images without a registry.
 #[derive(Subcommand)]
@@ -56,10 +57,11 @@ impl Image {
             }
             Self::List { data_dir } => {
                 let listed = program::block_on(images::list(&nodes(data_dir)?))??;
-                println!("{:<20}{:<12}IMAGE", "NODE", "SIZE");
+                let mut table = Table::new(&["NODE", "SIZE", "IMAGE"]);
                 for image in listed {
-                    println!("{:<20}{:<12}{}", image.node, image.bytes, image.names.join(", "));
+                    table.row(&[&image.node, &image.bytes, &image.names.join(", ")]);
                 }
+                println!("{table}");
                 Ok(())
             }
             Self::BuildHello { file, name, version, busybox } => {

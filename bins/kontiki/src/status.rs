@@ -6,6 +6,7 @@ use host::{
     status::{self, State},
 };
 use operations::backup;
+use store_ctl::Table;
 
 use crate::location::Location;
 
@@ -57,7 +58,7 @@ impl Status {
 
 fn table_of_servers(status: &status::Status) {
     let yes = |is: bool| if is { "yes" } else { "no" };
-    println!("{:<20} {:<18}{:<7}{:<8}ADDRESS", "SERVER", "STATE", "VOTES", "LEADER");
+    let mut table = Table::new(&["SERVER", "STATE", "VOTES", "LEADER", "ADDRESS"]);
     for server in &status.servers {
         let state = match server.state {
             State::Ready => "ready",
@@ -70,9 +71,9 @@ fn table_of_servers(status: &status::Status) {
         let (name, votes, leads) = server.member.as_ref().map_or(("-", "-", "-"), |member| {
             (member.name.as_str(), yes(member.votes), yes(member.leads && server.state == State::Ready))
         });
-        println!("{name:<20} {state:<18}{votes:<7}{leads:<8}{}", server.address);
+        table.row(&[&name, &state, &votes, &leads, &server.address]);
     }
-    println!();
+    println!("{table}\n");
 }
 
 fn summary(status: &status::Status) {
@@ -117,32 +118,23 @@ fn table(status: &local::Status) {
         (Some(_), true) => "ready",
         (Some(_), false) => "not ready",
     };
-    println!("{:<14}{:<10}{:<11}{:<8}URL", "SERVER", "PID", "STATE", "LEADER");
+    let mut table = Table::new(&["SERVER", "PID", "STATE", "LEADER", "URL"]);
     for server in &status.servers {
         let leader = if server.leader { "yes" } else { "no" };
         let state = state(server.pid, server.ready);
-        println!("{:<14}{:<10}{state:<11}{leader:<8}{}", server.name, pid(server.pid), server.urls.api);
+        table.row(&[&server.name, &pid(server.pid), &state, &leader, &server.urls.api]);
     }
-    println!("\n{:<14}{:<10}{:<11}ADDRESS", "AGENT", "PID", "STATE");
+    println!("{table}");
+    let mut table = Table::new(&["AGENT", "PID", "STATE", "ADDRESS"]);
     for agent in &status.agents {
-        println!(
-            "{:<14}{:<10}{:<11}{}",
-            agent.name,
-            pid(agent.pid),
-            state(agent.pid, agent.ready),
-            agent.address
-        );
+        table.row(&[&agent.name, &pid(agent.pid), &state(agent.pid, agent.ready), &agent.address]);
     }
     if let Some(simulated) = &status.simulated {
         let state = state(simulated.pid, simulated.ready == simulated.nodes);
-        println!(
-            "{:<14}{:<10}{state:<11}{} of {} nodes are ready",
-            "simulated",
-            pid(simulated.pid),
-            simulated.ready,
-            simulated.nodes
-        );
+        let ready = format!("{} of {} nodes are ready", simulated.ready, simulated.nodes);
+        table.row(&[&"simulated", &pid(simulated.pid), &state, &ready]);
     }
+    println!("\n{table}");
     match status.answering.as_slice() {
         [] => println!("\nNo server answers at {}", status.url),
         names => println!("\n{} is answered by {}", status.url, names.join(", ")),

@@ -3,6 +3,7 @@
 use clap::{Args, Subcommand};
 use host::program;
 use operations::join::tokens::{Listed, Role, SignedDuration, Timestamp, Tokens};
+use store_ctl::Table;
 
 use crate::location::Location;
 
@@ -92,7 +93,7 @@ impl Token {
 }
 
 fn table(tokens: &[Listed]) {
-    println!("{:<9}{:<9}{:<23}DESCRIPTION", "ID", "FOR", "EXPIRES");
+    let mut table = Table::new(&["ID", "FOR", "EXPIRES", "DESCRIPTION"]);
     for Listed { id, role, expires, description } in tokens {
         let role = match role {
             Some(Role::Node) => "nodes",
@@ -104,6 +105,7 @@ fn table(tokens: &[Listed]) {
             Some(end) => end.to_string(),
             None => "never".to_owned(),
         };
-        println!("{id:<9}{role:<9}{expires:<23}{description}");
+        table.row(&[id, &role, &expires, description]);
     }
+    println!("{table}");
 }

@@ -9,6 +9,7 @@ use host::{
     upgrade::{Administrator, Proposal},
 };
 use operations::upgrade::{Goal, Phase, Progress};
+use store_ctl::Table;
 
 use crate::location::Location;
 
@@ -120,10 +121,11 @@ fn print_status(upgrade: Option<operations::upgrade::Upgrade>) {
             println!("{label}: {text}");
         }
     }
-    println!("\n{:<30} STATE", "MACHINE");
+    let mut table = Table::new(&["MACHINE", "STATE"]);
     for machine in &spec.machines {
         let report =
             status.reports.get(machine).map(|report| format!("{:?} {}", report.state, report.message));
-        println!("{machine:<30} {}", report.as_deref().unwrap_or("-").trim_end());
+        table.row(&[machine, &report.as_deref().unwrap_or("-")]);
     }
+    println!("\n{table}");
 }

@@ -33,8 +33,10 @@ mod go_strings;
 mod limits;
 mod output;
 pub mod serve;
+mod table;
 
 pub use commands::{Command, run, run_with, version};
 pub use error::Error;
 pub use go_duration::parse as parse_duration;
 pub use go_flags::parse;
+pub use table::Table;

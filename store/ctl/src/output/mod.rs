@@ -11,7 +11,7 @@
 pub mod fields;
 pub mod kv_answers;
 
-use std::io::{self, Write};
+use std::io::Write;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -96,31 +96,13 @@ impl Answer {
             Format::Protobuf => out.write_all(self.protobuf.as_ref().ok_or(Error::Format(format.name()))?)?,
             Format::Table => match &self.table {
                 None => out.write_all(&self.simple)?,
-                Some((titles, rows)) => table(titles, rows, out)?,
+                Some((titles, rows)) => {
+                    out.write_all(crate::Table::with_rows(titles, rows.clone()).bordered().as_bytes())?
+                }
             },
         }
         Ok(())
     }
-}
-
-fn table(titles: &[&str], rows: &[Vec<String>], out: &mut (dyn Write + Send)) -> io::Result<()> {
-    let width = |column: usize| {
-        let cells = rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count());
-        cells.chain(titles.get(column).map(|title| title.len())).max().unwrap_or(0)
-    };
-    let widths: Vec<usize> = (0..titles.len()).map(width).collect();
-    let border: String = widths.iter().map(|width| format!("+{}", "-".repeat(width + 2))).collect();
-    writeln!(out, "{border}+")?;
-    let centered: String =
-        titles.iter().zip(&widths).map(|(title, width)| format!("| {title:^width$} ")).collect();
-    writeln!(out, "{centered}|")?;
-    writeln!(out, "{border}+")?;
-    for row in rows {
-        let cells: String =
-            row.iter().zip(&widths).map(|(cell, width)| format!("| {cell:>width$} ")).collect();
-        writeln!(out, "{cells}|")?;
-    }
-    writeln!(out, "{border}+")
 }
 
 /// A header and a list as JSON. An empty list is left out.
