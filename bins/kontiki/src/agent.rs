@@ -1,10 +1,6 @@
 //! `kontiki agent`
 
-use std::{
-    fs::File,
-    net::IpAddr,
-    path::{Path, PathBuf},
-};
+use std::{net::IpAddr, path::PathBuf};
 
 use anyhow::Context;
 use clap::Args;
@@ -13,7 +9,6 @@ use kontiki::{
     Cidrs, CloudProvider, Component,
     agent::{self, Options},
 };
-use nix::sched::{CloneFlags, setns, unshare};
 
 use crate::join::{AGENT_DIR, Join};
 
@@ -123,8 +118,8 @@ pub struct Agent {
     clean_up: bool,
 }
 
-fn parse_pair(text: &str) -> Result<(String, String), String> {
-    let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE")?;
+pub fn parse_pair(text: &str) -> anyhow::Result<(String, String)> {
+    let (key, value) = text.split_once('=').context("expected KEY=VALUE")?;
     Ok((key.to_owned(), value.to_owned()))
 }
 
@@ -136,10 +131,7 @@ impl Agent {
         if clean_up {
             options = agent::last_options(&options.data_dir)?.unwrap_or(options);
         }
-        if let Some(namespace) = &options.network_namespace {
-            enter(namespace)?;
-            take_host_name(&options.name)?;
-        }
+        host::local::machine::enter(&options)?;
         if clean_up {
             return Ok(program::block_on(agent::clean_up(options))??);
         }
@@ -208,22 +200,4 @@ impl Agent {
             self.container_runtime_endpoint.or(options.container_runtime_endpoint);
         Ok(options)
     }
-}
-
-/// Enters a network namespace. Only the calling thread does, so this comes before any other thread exists.
-pub fn enter(namespace: &Path) -> anyhow::Result<()> {
-    let file =
-        File::open(namespace).with_context(|| format!("opening the namespace {}", namespace.display()))?;
-    setns(file, CloneFlags::CLONE_NEWNET)
-        .with_context(|| format!("entering the namespace {}", namespace.display()))
-}
-
-/// A node that shares its machine has a host name of its own, which its pods on the host's network show.
-fn take_host_name(name: &str) -> anyhow::Result<()> {
-    if name.is_empty() {
-        return Ok(());
-    }
-    unshare(CloneFlags::CLONE_NEWUTS)
-        .and_then(|()| nix::unistd::sethostname(name))
-        .with_context(|| format!("taking the host name {name}"))
 }

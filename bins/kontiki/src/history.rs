@@ -4,13 +4,16 @@ use ::history::wire::{self, Action, Fields, Object, Report, Verb};
 use anyhow::{Context as _, bail, ensure};
 use apiserver::endpoint::Query;
 use clap::Args;
-use host::program;
+use host::{
+    kubeconfig::{self, Api},
+    program,
+};
 use http::Method;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use store_ctl::Table;
 
-use crate::cluster::{Api, Cluster};
+use crate::cluster::Cluster;
 
 /// Which objects.
 #[derive(Args)]
@@ -352,11 +355,10 @@ async fn ask<T: DeserializeOwned>(
     query: &Query,
 ) -> anyhow::Result<T> {
     let answer = Box::pin(api.json(method, &format!("/kontiki/v1/{service}?{}", query.encode()), None)).await;
-    let unserved = api::Status::no_such_resource().message;
     match answer {
-        Err(error) if error.to_string() == unserved => Err(error)
+        Err(kubeconfig::Error::Status(status)) if status == api::Status::no_such_resource() => Err(status)
             .context("the server has no history: it is switched off, or the context is one of a past moment"),
-        answer => answer,
+        answer => Ok(answer?),
     }
 }
 

@@ -4,11 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::Context;
 use clap::Subcommand;
-use host::{
-    config::{Config, LOCAL_DIR, Role, means_local_cluster},
-    local::images::{self, Nodes},
-    program, service,
-};
+use host::{local::images, program, service};
 use runtime::image::build::{self, Recipe};
 use store_ctl::Table;
 
@@ -51,12 +47,12 @@ impl Image {
     pub fn run(self) -> anyhow::Result<()> {
         match self {
             Self::Import { file, data_dir } => {
-                let names = program::block_on(images::import(&nodes(data_dir)?, &file))??;
+                let names = program::block_on(images::import(&service::find_nodes(data_dir)?, &file))??;
                 names.iter().for_each(|name| println!("imported {name}"));
                 Ok(())
             }
             Self::List { data_dir } => {
-                let listed = program::block_on(images::list(&nodes(data_dir)?))??;
+                let listed = program::block_on(images::list(&service::find_nodes(data_dir)?))??;
                 let mut table = Table::new(&["NODE", "SIZE", "IMAGE"]);
                 for image in listed {
                     table.row(&[&image.node, &image.bytes, &image.names.join(", ")]);
@@ -75,16 +71,4 @@ impl Image {
             }
         }
     }
-}
-
-fn nodes(data_dir: Option<PathBuf>) -> anyhow::Result<Nodes> {
-    if data_dir.is_none()
-        && !means_local_cluster()
-        && let Some(config) = Config::installed()?
-    {
-        anyhow::ensure!(config.has(Role::Agent), "this machine is only a server: run this on a node");
-        let is_running = service::pid(Role::Agent).is_some();
-        return Ok(Nodes::of_agent(config.name(), config.data_dir(Role::Agent), is_running));
-    }
-    Ok(Nodes::of_cluster(&data_dir.unwrap_or_else(|| LOCAL_DIR.into()))?)
 }

@@ -4,17 +4,12 @@ use std::path::PathBuf;
 
 use anyhow::Context;
 use clap::Args;
-use host::{
-    config,
-    local::state::{Layout, write_private},
-    program,
-};
-use kontiki::past::{self, Moment};
+use host::{config, kubeconfig, local::state::Layout, program};
+use kontiki::past::Moment;
 use operations::{
     join::tokens::Tokens,
     pki::{self, Pki},
 };
-use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
 
@@ -37,7 +32,7 @@ pub struct Kubeconfig {
     #[arg(long = "group")]
     groups: Vec<String>,
     /// Read the cluster as it was at this moment: an age (-10m), a time (2026-11-21T03:00:00Z) or a revision
-    #[arg(long, value_name = "MOMENT", allow_hyphen_values = true, value_parser = parse_moment, conflicts_with = "node")]
+    #[arg(long, value_name = "MOMENT", allow_hyphen_values = true, value_parser = Moment::parse_now, conflicts_with = "node")]
     at: Option<Moment>,
     /// Write the certificates of this node instead
     #[arg(long, requires_all = ["address", "out"])]
@@ -62,7 +57,7 @@ impl Kubeconfig {
         if let Some(at) = self.at
             && (self.cluster.is_named() || !(needs_keys || self.data_dir.is_some()))
         {
-            println!("{:#}", at_moment(&serde_json::to_value(self.cluster.chosen()?)?, at)?);
+            println!("{:#}", kubeconfig::at_moment(&self.cluster.chosen()?, at)?);
             return Ok(());
         }
         let (dir, port) = config::find_server(self.data_dir, None)?;
@@ -74,7 +69,9 @@ impl Kubeconfig {
         );
         let pki = Pki::open(&layout.pki())?;
         if let (Some(node), Some(address), Some(out)) = (&self.node, self.address, &self.out) {
-            return write_node(&pki, node, address, out);
+            kubeconfig::write_node(&pki, node, address, out)?;
+            println!("wrote the certificates of node {node} to {}", out.display());
+            return Ok(());
         }
         let servers = if self.servers.is_empty() && !layout.exists() {
             let address = program::block_on(Tokens::of(&dir, port)?.address())?;
@@ -95,73 +92,11 @@ impl Kubeconfig {
         let client = pki.client(user, &groups)?;
         let name = |n: usize| if n == 0 { "kontiki".to_owned() } else { format!("kontiki-{}", n + 1) };
         let context = |(n, url): (usize, String)| match self.at {
-            Some(at) => (format!("{}-at-{at}", name(n)), address_at(&url, at)),
+            Some(at) => (format!("{}-at-{at}", name(n)), kubeconfig::address_at(&url, at)),
             None => (name(n), url),
         };
         let named: Vec<_> = servers.into_iter().enumerate().map(context).collect();
         print!("{}", pki::kubeconfig(pki.ca(), &client, &named));
         Ok(())
     }
-}
-
-/// A kubeconfig that has only the current context of another, at a moment.
-fn at_moment(kubeconfig: &Value, at: Moment) -> anyhow::Result<Value> {
-    let find = |list: &str, name: &Value| {
-        kubeconfig[list].as_array().into_iter().flatten().find(|entry| entry["name"] == *name).cloned()
-    };
-    let current = &kubeconfig["current-context"];
-    let name = format!("{}-at-{at}", current.as_str().context("no context is current: give --context")?);
-    let mut context = find("contexts", current).with_context(|| format!("there is no context {current}"))?;
-    let mut cluster =
-        find("clusters", &context["context"]["cluster"]).context("the context has no cluster")?;
-    let mut user = find("users", &context["context"]["user"]);
-    let address = address_at(cluster["cluster"]["server"].as_str().context("the cluster has no server")?, at);
-    cluster["cluster"]["server"] = address.into();
-    cluster["name"] = name.as_str().into();
-    context["name"] = name.as_str().into();
-    context["context"]["cluster"] = name.as_str().into();
-    // The new file may be put into another directory.
-    for entry in user.iter_mut().chain([&mut cluster]) {
-        for file in [
-            "/cluster/certificate-authority",
-            "/user/client-certificate",
-            "/user/client-key",
-            "/user/tokenFile",
-        ] {
-            if let Some(Value::String(path)) = entry.pointer_mut(file).filter(|path| **path != "") {
-                *path = std::path::absolute(&*path)?.to_string_lossy().into_owned();
-            }
-        }
-    }
-    Ok(json!({
-        "apiVersion": "v1", "kind": "Config", "current-context": name,
-        "clusters": [cluster], "contexts": [context], "users": user.as_slice(),
-    }))
-}
-
-/// The address of a server at a moment, in the place of one that it may name already.
-fn address_at(url: &str, at: Moment) -> String {
-    let server = url.split_once(past::PREFIX).map_or(url, |(server, _)| server);
-    format!("{}{}{at}", server.trim_end_matches('/'), past::PREFIX)
-}
-
-fn parse_moment(text: &str) -> Result<Moment, String> {
-    Moment::parse_now(text).map_err(|why| why.message)
-}
-
-fn write_node(pki: &Pki, node: &str, address: std::net::IpAddr, out: &std::path::Path) -> anyhow::Result<()> {
-    let client = pki.client(&format!("system:node:{node}"), &["system:nodes"])?;
-    let server = pki.node_server(node, address)?;
-    let files = [
-        ("ca.crt", pki.ca()),
-        ("client.crt", client.certificate.as_str()),
-        ("client.key", client.key.as_str()),
-        ("server.crt", server.certificate.as_str()),
-        ("server.key", server.key.as_str()),
-    ];
-    for (name, text) in files {
-        write_private(&out.join(name), text.as_bytes())?;
-    }
-    println!("wrote the certificates of node {node} to {}", out.display());
-    Ok(())
 }

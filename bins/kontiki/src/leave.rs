@@ -69,9 +69,7 @@ impl Leave {
         let Some(options) = kontiki::agent::last_options(&dir)? else {
             bail!("{} belongs to no server, and to no node that has joined a cluster", dir.display());
         };
-        if let Some(namespace) = &options.network_namespace {
-            crate::agent::enter(namespace)?;
-        }
+        host::local::machine::enter(&options)?;
         let name = options.name.clone();
         program::block_on(kontiki::agent::leave(options, &|step| println!("{step}")))??;
         println!("the node {name} has left the cluster");

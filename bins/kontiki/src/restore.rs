@@ -63,12 +63,7 @@ impl Restore {
             println!("start the server as before");
             return Ok(());
         };
-        let was_running = install::is_running();
-        let recovered = restore::from_survivor(&config.data_dir(Role::Server), true, &say);
-        if recovered.is_err() && was_running && !install::is_running() {
-            install::start_in_background()?;
-        }
-        recovered?;
+        restore::from_survivor(&config.data_dir(Role::Server), true, &say)?;
         self.start(&config)?;
         println!(
             "\n`kubectl delete node NAME` removes the nodes of the lost servers. Wipe those before they are back on the network."

@@ -1,7 +1,5 @@
 //! `kontiki rotate`
 
-use std::io::Write as _;
-
 use clap::{Args, Subcommand};
 use host::{
     program,
@@ -75,8 +73,7 @@ impl Rotate {
             println!("afterwards:\n{}\ndry run: nothing was changed", consequences(key));
             return Ok(());
         }
-        // A closed pipe must not end the rotation.
-        let say = |line: &str| drop(writeln!(std::io::stdout(), "{line}"));
+        let say = |line: &str| println!("{line}");
         for path in program::block_on(rotate::run(&dir, port, request, &say))?? {
             say(&format!("rewrote {}", path.display()));
         }

@@ -218,17 +218,17 @@ struct Audit {
     audit_webhook_config_file: Option<PathBuf>,
 }
 
-fn parse_advertise(text: &str) -> Result<IpAddr, String> {
+fn parse_advertise(text: &str) -> anyhow::Result<IpAddr> {
     match text {
         "auto" => Ok(IpAddr::from([0u8; 4])),
         "auto6" => Ok(IpAddr::from([0u8; 16])),
-        address => address.parse().map_err(|_| "expected an IP address, `auto` or `auto6`".to_owned()),
+        address => address.parse().context("expected an IP address, `auto` or `auto6`"),
     }
 }
 
-fn parse_peer(text: &str) -> Result<Peer, String> {
+fn parse_peer(text: &str) -> anyhow::Result<Peer> {
     let (name, url) =
-        text.split_once('=').ok_or("expected NAME=URL, such as server-1=https://10.0.0.1:2380")?;
+        text.split_once('=').context("expected NAME=URL, such as server-1=https://10.0.0.1:2380")?;
     Ok(Peer { name: name.to_owned(), url: url.to_owned() })
 }
 

@@ -30,7 +30,7 @@ pub struct Simulate {
     #[arg(long, value_name = "N", default_value_t = defaults().zones)]
     zones: u32,
     /// Label of every node; may be repeated
-    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label)]
+    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = crate::agent::parse_pair)]
     labels: Vec<(String, String)>,
     /// Do not taint the nodes with kontiki.io/simulated, so that all pods can be scheduled on them
     #[arg(long)]
@@ -77,8 +77,4 @@ impl Simulate {
 
 fn defaults() -> simulated::Options {
     simulated::Options::default()
-}
-
-fn label(text: &str) -> Result<(String, String), &'static str> {
-    text.split_once('=').map(|(key, value)| (key.to_owned(), value.to_owned())).ok_or("write it as KEY=VALUE")
 }

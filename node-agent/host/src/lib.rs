@@ -12,6 +12,8 @@
 //!   restore       a cluster from a backup, or from its last server         (`kontiki restore`)
 //!   upgrade       another binary for the whole cluster, and the way back   (`kontiki upgrade`)
 //!   data_dir      which files in a data directory are Kontiki's            (`kontiki install`, `uninstall`)
+//!   addon         Prometheus in the cluster                                (`kontiki addon`)
+//!   kubeconfig    the user's kubeconfig, and requests as that user         (`kontiki history`, `logs`)
 //!   status        what answers now, seen from a server or a node           (`kontiki status`)
 //!   doctor        what is wrong with a machine, and how to mend it         (`kontiki doctor`)
 //!   disk_reserve  space that a server gives back when its disk is full     (`kontiki server`)
@@ -19,6 +21,8 @@
 //!
 //! The single-role binaries use only `program`, and leave out the feature `cluster`.
 
+#[cfg(feature = "cluster")]
+pub mod addon;
 #[cfg(feature = "cluster")]
 pub mod config;
 #[cfg(feature = "cluster")]
@@ -31,6 +35,8 @@ pub mod doctor;
 pub mod ephemeral;
 #[cfg(feature = "cluster")]
 pub mod install;
+#[cfg(feature = "cluster")]
+pub mod kubeconfig;
 #[cfg(feature = "cluster")]
 pub mod local;
 pub mod program;

@@ -150,14 +150,19 @@ pub fn from_backup(
 }
 
 /// Makes a cluster of one of the server in `data_dir`. With `stops_service`, that is stopped once the majority is known to be lost, and the
-/// caller starts it again, also after a failure. Blocks.
+/// caller starts it again. After a failure it is restarted here. Blocks.
 pub fn from_survivor(data_dir: &Path, stops_service: bool, progress: &dyn Fn(&str)) -> Result<(), Error> {
     progress("asking the servers whether they have a majority");
     restore::check_quorum_is_lost(data_dir)?;
+    let was_running = stops_service && install::is_running();
     if stops_service {
         install::stop()?;
     }
-    let (snapshot, kept) = restore::from_survivor(data_dir)?;
+    let recovered = restore::from_survivor(data_dir);
+    if recovered.is_err() && was_running {
+        install::start_in_background()?;
+    }
+    let (snapshot, kept) = recovered?;
     progress(&format!(
         "this server is now a cluster of its own, with the data of revision {}",
         snapshot.revision

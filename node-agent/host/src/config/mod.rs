@@ -46,6 +46,8 @@ pub enum Error {
     NotRoot,
     #[error("this machine is only a node: run this on a server")]
     OnlyNode,
+    #[error("this machine is only a server: run this on a node")]
+    OnlyServer,
     #[error("{0} is larger than {FILE_BYTES_MAX} bytes")]
     TooLarge(PathBuf),
     #[error("{path}: {message}")]

@@ -12,6 +12,7 @@ use std::{
 
 use ipnet::{IpNet, Ipv4Net};
 use network::firewall;
+use nix::sched::{CloneFlags, setns, unshare};
 
 use super::{
     Error,
@@ -66,6 +67,21 @@ fn free_ports(servers: usize, agents: usize) -> Result<Vec<u16>, Error> {
     }
     let port = |listener: &TcpListener| listener.local_addr().map(|address| address.port());
     held.iter().map(port).collect::<Result<_, _>>().map_err(Error::NoFreePort)
+}
+
+/// Enters the network namespace of a node that has one, and takes its name as the host name, which pods on the host network show.
+/// Only the calling thread is affected, so call this before any other thread exists.
+pub fn enter(node: &kontiki::agent::Options) -> Result<(), Error> {
+    let Some(path) = &node.network_namespace else { return Ok(()) };
+    let entered = std::fs::File::open(path).and_then(|namespace| {
+        setns(namespace, CloneFlags::CLONE_NEWNET)?;
+        if !node.name.is_empty() {
+            unshare(CloneFlags::CLONE_NEWUTS)?;
+            nix::unistd::sethostname(&node.name)?;
+        }
+        Ok(())
+    });
+    entered.map_err(|source| Error::File { action: "enter the namespace", path: path.clone(), source })
 }
 
 /// Every CIDR that has a route or an address on this machine, service CIDRs of other clusters included.

@@ -33,7 +33,10 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use crate::config::{self, Config, Role};
+use crate::{
+    config::{self, Config, Role},
+    local::images::Nodes,
+};
 
 /// The binary of the service.
 pub const BINARY: &str = "/usr/local/bin/kontiki";
@@ -105,6 +108,18 @@ pub async fn run(
     tasks.shutdown().await;
     supervisor.stop().await;
     Ok(())
+}
+
+/// The nodes of the local cluster in `data_dir`. The default is the installed node, or else the local cluster of the working directory.
+pub fn find_nodes(data_dir: Option<PathBuf>) -> Result<Nodes, config::Error> {
+    if data_dir.is_none()
+        && !config::means_local_cluster()
+        && let Some(config) = Config::installed()?
+    {
+        let node = Nodes::of_agent(config.name(), config.data_dir(Role::Agent), pid(Role::Agent).is_some());
+        return config.has(Role::Agent).then_some(node).ok_or(config::Error::OnlyServer);
+    }
+    Ok(Nodes::of_cluster(&data_dir.unwrap_or_else(|| config::LOCAL_DIR.into()))?)
 }
 
 /// Shows in `systemctl status` what the service waits for, until every role has been healthy.

@@ -106,8 +106,7 @@ const RULES: &[Rule] = &[
     },
     Rule {
         tokens: &["nix::mount", "nix::sched", "rustix::mount", "rtnetlink::", "libcontainer::"],
-        // The agent's command enters the namespace of its node before anything of the agent exists.
-        allowed: &["node-agent/", "bins/kontiki/src/agent.rs", "tests/harness/src/network.rs"],
+        allowed: &["node-agent/", "tests/harness/src/network.rs"],
         reason: "only the node agent touches mounts, namespaces and links",
     },
     Rule {

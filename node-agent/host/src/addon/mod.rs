@@ -1,18 +1,19 @@
-//! `kontiki addon`: installs and removes programs that go with a cluster, as the user of a kubeconfig.
+//! Installs and removes the Prometheus add-on, as the user of a kubeconfig.
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, bail};
 use api::quantity::Quantity;
-use clap::{Args, Subcommand, ValueEnum};
-use host::program;
+use async_recursion::async_recursion as boxed;
 use http::Method;
 use serde_json::{Value, json};
 
-use crate::cluster::{Api, Cluster};
+use crate::{
+    kubeconfig::{self, Api},
+    service::failed,
+};
 
 /// The name of all objects of the Prometheus add-on. Servers find its Service by it.
-const NAME: &str = "kontiki-prometheus";
+pub const NAME: &str = "kontiki-prometheus";
 const CONFIG_MAPS: &str = "/api/v1/namespaces/kube-system/configmaps";
 const CLAIMS: &str = "/api/v1/namespaces/kube-system/persistentvolumeclaims";
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/kube-system/deployments";
@@ -31,74 +32,46 @@ const COLLECTIONS: [(&str, &str); 10] = [
     ("Service", "/api/v1/namespaces/kube-system/services"),
 ];
 
-/// Install or remove an add-on, such as Prometheus
-#[derive(Args)]
-pub struct Addon {
-    #[command(flatten)]
-    cluster: Cluster,
-    #[command(subcommand)]
-    action: Action,
+/// Why the add-on cannot be changed.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum Error {
+    #[error(transparent)]
+    Api(#[from] kubeconfig::Error),
+    #[error("cannot apply the {0} {NAME}")]
+    Apply(&'static str, #[source] kubeconfig::Error),
+    #[error("cannot delete the {0} {NAME}")]
+    Delete(&'static str, #[source] kubeconfig::Error),
+    #[error(transparent)]
+    File(#[from] kontiki::FileError),
+    #[error("cannot use the rules in {0}")]
+    Rules(PathBuf, #[source] Box<serde_saphyr::Error>),
+    #[error("cannot use the rules in {0}: it has no list `groups`")]
+    NoGroups(PathBuf),
+    #[error("the claim kube-system/{NAME} is still being deleted: try again when it is gone")]
+    ClaimTerminating,
+    #[error("the claim kube-system/{NAME} has no size")]
+    ClaimWithoutSize,
 }
 
-#[derive(Clone, Copy, ValueEnum)]
-enum Name {
-    /// Prometheus, which scrapes all components and has a few alerts
-    Prometheus,
+/// The settings of the add-on.
+pub struct Prometheus {
+    /// The container image.
+    pub image: String,
+    /// Additional rule files or PrometheusRule manifests.
+    pub rules: Vec<PathBuf>,
+    /// Seconds between scrapes.
+    pub interval: u32,
+    /// Size of a new volume, in GiB.
+    pub storage: u32,
+    /// Host and port of each Alertmanager.
+    pub alertmanager: Vec<String>,
 }
 
-#[derive(Subcommand)]
-enum Action {
-    /// Install an add-on, or change it to what these flags say
-    Enable(Enable),
-    /// Remove an add-on. Its data stays
-    Disable {
-        /// The add-on
-        name: Name,
-        /// Also delete its PersistentVolumeClaim
-        #[arg(long)]
-        delete_data: bool,
-    },
-    /// List the add-ons, and whether they run
-    List,
-}
-
-#[derive(Args)]
-struct Enable {
-    /// The add-on
-    name: Name,
-    /// Its image
-    #[arg(long, default_value = "prom/prometheus:v3.5.0")]
-    image: String,
-    /// Further rules: a rule file of Prometheus, or one PrometheusRule; may be repeated
-    #[arg(long, value_name = "FILE")]
-    rules: Vec<PathBuf>,
-    /// Seconds between scrapes, and between evaluations of rules
-    #[arg(long, value_name = "SECONDS", default_value_t = 30, value_parser = clap::value_parser!(u32).range(1..=120))]
-    interval: u32,
-    /// Size of its volume in GiB when that is made; it keeps 15 days, or what fits into four fifths of the volume
-    #[arg(long, value_name = "GIB", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=65536))]
-    storage: u32,
-    /// Send alerts to this Alertmanager; may be repeated
-    #[arg(long, value_name = "HOST:PORT")]
-    alertmanager: Vec<String>,
-}
-
-impl Addon {
-    pub fn run(self) -> anyhow::Result<()> {
-        program::block_on(Box::pin(async {
-            let api = self.cluster.connect().await?;
-            match &self.action {
-                Action::Enable(enable) => enable.run(&api).await,
-                Action::Disable { name: Name::Prometheus, delete_data } => disable(&api, *delete_data).await,
-                Action::List => list(&api).await,
-            }
-        }))?
-    }
-}
-
-impl Enable {
-    async fn run(&self, api: &Api) -> anyhow::Result<()> {
-        let Name::Prometheus = self.name;
+impl Prometheus {
+    /// Installs the add-on, or updates it to these settings.
+    #[boxed]
+    pub async fn enable(&self, api: &Api) -> Result<(), Error> {
         let claim = call(api, Method::GET, CLAIMS).await?;
         let volume_mib = match &claim {
             Some(claim) => size_mib(claim)?,
@@ -126,19 +99,18 @@ impl Enable {
             let path = format!("{collection}/{NAME}?fieldManager=kontiki-addon&force=true");
             let body = object.to_string().into_bytes();
             let applied = api.send(Method::PATCH, &path, "application/apply-patch+yaml", body).await;
-            applied.with_context(|| format!("cannot apply the {kind} {NAME}"))?;
+            applied.map_err(|why| Error::Apply(kind, why))?;
             if collection == CONFIG_MAPS {
                 configuration = call(api, Method::GET, collection).await?.unwrap_or_default()["metadata"]["resourceVersion"].clone();
             }
         }
-        println!("Prometheus is enabled. `kontiki addon list` says when it is ready. Its own pages:\n");
-        println!("  kubectl -n kube-system port-forward service/{NAME} 9090");
         Ok(())
     }
 
     /// The objects by kind, without their kind and metadata.
-    fn objects(&self, volume_mib: i64) -> anyhow::Result<Value> {
-        let mut objects: Value = serde_saphyr::from_str(include_str!("prometheus/objects.yaml"))?;
+    fn objects(&self, volume_mib: i64) -> Result<Value, Error> {
+        let mut objects: Value = serde_saphyr::from_str(include_str!("prometheus/objects.yaml"))
+            .expect("the embedded YAML is valid");
         let alertmanagers = json!([{"static_configs": [{"targets": self.alertmanager}]}]);
         let configuration = include_str!("prometheus/prometheus.yaml")
             .replace("INTERVAL", &format!("{}s", self.interval))
@@ -146,8 +118,7 @@ impl Enable {
         let files = &mut objects["ConfigMap"]["data"];
         *files = json!({"prometheus.yaml": configuration, "kontiki.rules.yaml": include_str!("prometheus/rules.yaml")});
         for (number, path) in self.rules.iter().enumerate() {
-            let rules =
-                read_rules(path).with_context(|| format!("cannot use the rules in {}", path.display()))?;
+            let rules = read_rules(path)?;
             files[format!("further-{number}.rules.yaml")] = rules.to_string().into();
         }
         objects["PersistentVolumeClaim"]["spec"]["resources"]["requests"]["storage"] =
@@ -165,13 +136,13 @@ impl Enable {
 }
 
 /// The size of the claim that exists. Retention follows it: by the flag's default, Prometheus would delete most of a larger volume's data.
-fn size_mib(claim: &Value) -> anyhow::Result<i64> {
+fn size_mib(claim: &Value) -> Result<i64, Error> {
     if claim["metadata"]["deletionTimestamp"].is_string() {
-        bail!("the claim kube-system/{NAME} is still being deleted: try again when it is gone");
+        return Err(Error::ClaimTerminating);
     }
     let size = claim["spec"]["resources"]["requests"]["storage"].as_str();
     let size = size.and_then(|size| size.parse::<Quantity>().ok());
-    Ok(size.with_context(|| format!("the claim kube-system/{NAME} has no size"))?.units() >> 20)
+    Ok(size.ok_or(Error::ClaimWithoutSize)?.units() >> 20)
 }
 
 /// The addresses of an Endpoints object, as peers of a NetworkPolicy. A server to which the node has no tunnel dials the pod itself.
@@ -183,48 +154,41 @@ fn address_blocks(endpoints: &Value) -> Vec<Value> {
     addresses.filter_map(|address| address["ip"].as_str()).map(block).collect()
 }
 
-fn read_rules(path: &Path) -> anyhow::Result<Value> {
-    let file: Value = serde_saphyr::from_str(&std::fs::read_to_string(path)?)?;
+fn read_rules(path: &Path) -> Result<Value, Error> {
+    let text = std::fs::read_to_string(path).map_err(failed("use the rules in", path))?;
+    let file: Value =
+        serde_saphyr::from_str(&text).map_err(|why| Error::Rules(path.to_owned(), why.into()))?;
     match file.pointer("/spec/groups").or_else(|| file.get("groups")) {
         Some(groups) if groups.is_array() => Ok(json!({"groups": groups})),
-        _ => bail!("it has no list `groups`"),
+        _ => Err(Error::NoGroups(path.to_owned())),
     }
 }
 
-async fn disable(api: &Api, delete_data: bool) -> anyhow::Result<()> {
+/// Removes the add-on. Returns whether its PersistentVolumeClaim remains.
+#[boxed]
+pub async fn disable(api: &Api, delete_data: bool) -> Result<bool, Error> {
     for (kind, collection) in COLLECTIONS.into_iter().rev() {
         if collection != CLAIMS || delete_data {
-            call(api, Method::DELETE, collection)
-                .await
-                .with_context(|| format!("cannot delete the {kind} {NAME}"))?;
+            call(api, Method::DELETE, collection).await.map_err(|why| Error::Delete(kind, why))?;
         }
     }
-    println!("Prometheus is disabled.");
-    if !delete_data && call(api, Method::GET, CLAIMS).await?.is_some() {
-        println!("Its data stays in the claim kube-system/{NAME}; --delete-data deletes it.");
-    }
-    Ok(())
+    Ok(!delete_data && call(api, Method::GET, CLAIMS).await?.is_some())
 }
 
-async fn list(api: &Api) -> anyhow::Result<()> {
-    let state = match call(api, Method::GET, DEPLOYMENTS).await? {
-        None => "disabled",
-        Some(one) => {
-            let is_current = one["status"]["observedGeneration"] == one["metadata"]["generation"];
-            let is_ready = one["status"]["updatedReplicas"] == 1 && one["status"]["readyReplicas"] == 1;
-            if is_current && is_ready { "ready" } else { "not ready" }
-        }
-    };
-    println!("NAME        STATE\nprometheus  {state}");
-    Ok(())
+/// Whether the add-on is ready; `None` if it is disabled.
+#[boxed]
+pub async fn is_ready(api: &Api) -> Result<Option<bool>, Error> {
+    Ok(call(api, Method::GET, DEPLOYMENTS).await?.map(|one| {
+        let is_current = one["status"]["observedGeneration"] == one["metadata"]["generation"];
+        let is_ready = one["status"]["updatedReplicas"] == 1 && one["status"]["readyReplicas"] == 1;
+        is_current && is_ready
+    }))
 }
 
 /// Reads or deletes the add-on's object in a collection; `None` if there is none.
-async fn call(api: &Api, method: Method, collection: &str) -> anyhow::Result<Option<Value>> {
+async fn call(api: &Api, method: Method, collection: &str) -> Result<Option<Value>, kubeconfig::Error> {
     match api.json(method, &format!("{collection}/{NAME}"), None).await {
-        Err(error) if error.downcast_ref::<api::Status>().is_some_and(|status| status.code == 404) => {
-            Ok(None)
-        }
+        Err(kubeconfig::Error::Status(status)) if status.code == 404 => Ok(None),
         answer => answer.map(Some),
     }
 }

@@ -1,0 +1,226 @@
+//! Finds and derives kubeconfigs, and connects to the API as a kubeconfig's user.
+
+use std::{path::Path, time::Duration};
+
+use async_recursion::async_recursion as boxed;
+use bytes::Bytes;
+use futures::{StreamExt as _, stream::BoxStream};
+use http::{Method, Request, header};
+use http_body_util::{BodyExt as _, Limited};
+use kontiki::past::{self, Moment};
+pub use kube::config::Kubeconfig;
+use kube::{
+    client::Body,
+    config::{KubeConfigOptions, KubeconfigError},
+};
+use operations::{files::write_private, pki::Pki};
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use crate::{config, service::failed};
+
+/// Largest answer that is read whole, in bytes.
+const ANSWER_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Longest wait for the head of an answer, and again for a body that is read whole: a little more than the server allows itself.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(70);
+
+/// Why a kubeconfig cannot be used, or a request failed.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum Error {
+    #[error("no kubeconfig was found: give --kubeconfig, or set KUBECONFIG")]
+    NotFound,
+    #[error("cannot use the kubeconfig")]
+    Invalid(#[from] KubeconfigError),
+    #[error("cannot use the kubeconfig")]
+    Client(#[from] Box<kube::Error>),
+    #[error("no context is current: give --context")]
+    NoCurrentContext,
+    #[error("there is no context {0}")]
+    NoContext(Value),
+    #[error("the context has no cluster")]
+    NoCluster,
+    #[error("the cluster has no server")]
+    NoServer,
+    #[error(transparent)]
+    File(#[from] kontiki::FileError),
+    #[error(transparent)]
+    Pki(#[from] operations::pki::Error),
+    #[error(transparent)]
+    Request(#[from] http::Error),
+    #[error("cannot reach the server at {server}")]
+    Unreachable { server: http::Uri, source: Box<dyn std::error::Error + Send + Sync> },
+    #[error(transparent)]
+    Status(#[from] api::Status),
+    #[error("the server answered {code}: {body}")]
+    Http { code: http::StatusCode, body: String },
+    #[error("the server's answer broke off")]
+    Body(#[source] Box<dyn std::error::Error + Send + Sync>),
+    #[error("the server's answer did not end")]
+    Timeout,
+    #[error("cannot understand the server's answer")]
+    Decode(#[source] serde_json::Error),
+}
+
+/// A connection to the API as the user of a kubeconfig.
+#[derive(Clone)]
+pub struct Api {
+    client: kube::Client,
+    config: std::sync::Arc<kube::Config>,
+    /// The server's address.
+    pub server: http::Uri,
+    /// The namespace of the context, or `default`.
+    pub namespace: String,
+}
+
+/// Reads the given kubeconfig, or else that of the environment, the local cluster, the home directory or the installed server.
+pub fn find(path: Option<&Path>) -> Result<Kubeconfig, Error> {
+    if let Some(path) = path {
+        return Ok(Kubeconfig::read_from(path)?);
+    }
+    if let Some(kubeconfig) = Kubeconfig::from_env()? {
+        return Ok(kubeconfig);
+    }
+    let local = std::env::var_os("KONTIKI_DATA_DIR").unwrap_or_else(|| config::LOCAL_DIR.into());
+    let home = std::env::var_os("HOME").map(|home| Path::new(&home).join(".kube/config"));
+    let usual = [Some(Path::new(&local).join("kubeconfig")), home, Some(config::KUBECONFIG.into())];
+    let found = usual.into_iter().flatten().find(|path| path.exists());
+    let path = found.ok_or(Error::NotFound)?;
+    Ok(Kubeconfig::read_from(path)?)
+}
+
+impl Api {
+    /// Connects with the current context.
+    #[boxed]
+    pub async fn connect(kubeconfig: Kubeconfig) -> Result<Self, Error> {
+        let mut config =
+            kube::Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await?;
+        // An interactive command reports at once that the server is not ready.
+        config.default_retry = false;
+        Self::new(config)
+    }
+
+    fn new(config: kube::Config) -> Result<Self, Error> {
+        let (server, namespace) = (config.cluster_url.clone(), config.default_namespace.clone());
+        let client = kube::Client::try_from(config.clone()).map_err(Box::new)?;
+        Ok(Self { client, config: config.into(), server, namespace })
+    }
+
+    /// Another address of the same cluster, whose certificate must come from the same CA.
+    pub fn at(&self, server: http::Uri) -> Result<Self, Error> {
+        let mut config = kube::Config::clone(&self.config);
+        config.cluster_url = server;
+        Self::new(config)
+    }
+
+    /// Sends JSON and reads JSON; a PATCH is a merge patch, and `path` includes the query.
+    pub async fn json<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        path: &str,
+        body: Option<&Value>,
+    ) -> Result<T, Error> {
+        let media = if method == Method::PATCH { "application/merge-patch+json" } else { "application/json" };
+        let body = body.map(|body| body.to_string().into_bytes()).unwrap_or_default();
+        let answer = read(self.send(method, path, media, body).await?).await?;
+        serde_json::from_slice(&answer).map_err(Error::Decode)
+    }
+
+    /// The pieces of an answer that may last.
+    #[boxed]
+    pub async fn stream(&self, path: &str) -> Result<BoxStream<'static, Result<Bytes, Error>>, Error> {
+        let body = self.send(Method::GET, path, "application/json", Vec::new()).await?;
+        Ok(body.into_data_stream().map(|piece| piece.map_err(|why| Error::Body(why.into()))).boxed())
+    }
+
+    /// Sends a body of any media type, and gives the body of a success.
+    #[boxed]
+    pub async fn send(&self, method: Method, path: &str, media: &str, body: Vec<u8>) -> Result<Body, Error> {
+        let request = Request::builder().method(method).uri(path).header(header::CONTENT_TYPE, media);
+        let sending = Box::pin(self.client.send(request.body(Body::from(body))?));
+        let unreachable = |source| Error::Unreachable { server: self.server.clone(), source };
+        let answer = tokio::time::timeout(ANSWER_TIMEOUT, sending).await;
+        let answer = answer.map_err(|why| unreachable(why.into()))?.map_err(|why| unreachable(why.into()))?;
+        let code = answer.status();
+        if code.is_success() {
+            return Ok(answer.into_body());
+        }
+        let text = read(answer.into_body()).await?;
+        Err(match serde_json::from_slice::<api::Status>(&text) {
+            Ok(status) => status.into(),
+            Err(_) => Error::Http { code, body: String::from_utf8_lossy(&text).trim().to_owned() },
+        })
+    }
+}
+
+async fn read(body: Body) -> Result<Bytes, Error> {
+    let read = tokio::time::timeout(ANSWER_TIMEOUT, Limited::new(body, ANSWER_BYTES_MAX).collect()).await;
+    let read = read.map_err(|_| Error::Timeout)?;
+    Ok(read.map_err(Error::Body)?.to_bytes())
+}
+
+/// A kubeconfig that has only the current context of another, at a moment.
+pub fn at_moment(kubeconfig: &Kubeconfig, at: Moment) -> Result<Value, Error> {
+    let kubeconfig = json!(kubeconfig);
+    let find = |list: &str, name: &Value| {
+        kubeconfig[list].as_array().into_iter().flatten().find(|entry| entry["name"] == *name).cloned()
+    };
+    let current = &kubeconfig["current-context"];
+    let name = format!("{}-at-{at}", current.as_str().ok_or(Error::NoCurrentContext)?);
+    let mut context = find("contexts", current).ok_or_else(|| Error::NoContext(current.clone()))?;
+    let mut cluster = find("clusters", &context["context"]["cluster"]).ok_or(Error::NoCluster)?;
+    let mut user = find("users", &context["context"]["user"]);
+    let address = address_at(cluster["cluster"]["server"].as_str().ok_or(Error::NoServer)?, at);
+    cluster["cluster"]["server"] = address.into();
+    cluster["name"] = name.as_str().into();
+    context["name"] = name.as_str().into();
+    context["context"]["cluster"] = name.as_str().into();
+    // The new file may be put into another directory.
+    for entry in user.iter_mut().chain([&mut cluster]) {
+        for file in [
+            "/cluster/certificate-authority",
+            "/user/client-certificate",
+            "/user/client-key",
+            "/user/tokenFile",
+        ] {
+            if let Some(Value::String(path)) = entry.pointer_mut(file).filter(|path| **path != "") {
+                *path = std::path::absolute(&*path)
+                    .map_err(failed("resolve", &*path))?
+                    .to_string_lossy()
+                    .into_owned();
+            }
+        }
+    }
+    Ok(json!({
+        "apiVersion": "v1", "kind": "Config", "current-context": name,
+        "clusters": [cluster], "contexts": [context], "users": user.as_slice(),
+    }))
+}
+
+/// The address of a server at a moment, in the place of one that it may name already.
+pub fn address_at(url: &str, at: Moment) -> String {
+    let server = url.split_once(past::PREFIX).map_or(url, |(server, _)| server);
+    format!("{}{}{at}", server.trim_end_matches('/'), past::PREFIX)
+}
+
+/// Issues the certificates of a node that does not join with a token, and writes them to `out`.
+pub fn write_node(
+    pki: &Pki,
+    node: &str,
+    address: std::net::IpAddr,
+    out: &std::path::Path,
+) -> Result<(), Error> {
+    let client = pki.client(&format!("system:node:{node}"), &["system:nodes"])?;
+    let server = pki.node_server(node, address)?;
+    let files = [
+        ("ca.crt", pki.ca()),
+        ("client.crt", client.certificate.as_str()),
+        ("client.key", client.key.as_str()),
+        ("server.crt", server.certificate.as_str()),
+        ("server.key", server.key.as_str()),
+    ];
+    for (name, text) in files {
+        write_private(&out.join(name), text.as_bytes())?;
+    }
+    Ok(())
+}
