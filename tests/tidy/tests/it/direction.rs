@@ -11,12 +11,12 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("api", &[]),
     ("key-pair", &[]),
     ("raft", &["proto"]),
-    ("store", &["key-pair", "proto", "raft", "store-client"]),
-    ("store-client", &["http-client", "proto"]),
+    ("store", &["proto", "raft", "store-client"]),
+    ("store-client", &["proto"]),
     ("store-ctl", &["proto", "store", "store-client"]),
     ("expressions", &["api"]),
     ("registry", &["api", "expressions", "store-client"]),
-    ("apiserver", &["key-pair", "http-client", "api", "expressions", "registry", "proto"]),
+    ("apiserver", &["api", "expressions", "registry", "proto"]),
     ("client", &["api", "proto"]),
     ("scheduler", &["api", "client", "expressions"]),
     ("routes", &["api"]),
@@ -37,19 +37,16 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ),
     ("multicluster", &["api", "client"]),
     ("history", &["api", "registry", "apiserver"]),
-    ("monitoring", &["http-client", "proto", "api", "client", "registry", "apiserver"]),
-    ("console", &["http-client", "api", "registry", "apiserver", "monitoring", "store-client"]),
-    ("pod-logs", &["http-client", "api", "client", "proto"]),
+    ("monitoring", &["proto", "api", "client", "registry", "apiserver"]),
+    ("console", &["api", "registry", "apiserver", "monitoring", "store-client"]),
+    ("pod-logs", &["api", "client", "proto"]),
     ("cri-client", &["proto"]),
-    (
-        "node-agent",
-        &["http-client", "api", "client", "cri-client", "proto", "runtime", "network", "dns", "pod-logs"],
-    ),
+    ("node-agent", &["api", "client", "cri-client", "proto", "runtime", "network", "dns", "pod-logs"]),
     ("node-sim", &["api", "client", "node-agent"]),
-    ("runtime", &["http-client", "api", "client", "cri-client", "proto", "network"]),
+    ("runtime", &["api", "client", "cri-client", "proto", "network"]),
     ("network", &["api", "client", "proto"]),
     ("dns", &["api", "client", "proto", "network"]),
-    ("ingress", &["key-pair", "http-client", "api", "client", "proto", "routes"]),
+    ("ingress", &["api", "client", "proto", "routes"]),
 ];
 
 /// Tests of a package may use more than the package: what implements the traits it calls.
@@ -91,7 +88,11 @@ fn no_package_depends_on_what_is_above_it() {
     for (name, _) in MAY_DEPEND_ON {
         assert!(ours.iter().any(|of| of == name), "{name} is in the table but not in the workspace");
     }
-    let faults: Vec<String> = packages.iter().flat_map(|p| faults(p, &ours)).collect();
+    // Every package may depend on those in proto/support.
+    let is_support =
+        |name: &String| packages.iter().any(|p| p.name == *name && p.folder.starts_with("proto/support/"));
+    let restricted: Vec<String> = ours.into_iter().filter(|name| !is_support(name)).collect();
+    let faults: Vec<String> = packages.iter().flat_map(|p| faults(p, &restricted)).collect();
     assert!(faults.is_empty(), "edges that DESIGN forbids:\n{}", faults.join("\n"));
 }
 

@@ -36,7 +36,7 @@ const RULES: &[Rule] = &[
     Rule {
         tokens: &["hyper::", "hyper_util::", "axum::", "tokio_tungstenite::"],
         allowed: &[
-            "proto/http-client/",
+            "proto/support/http-client/",
             "control-plane/apiserver/",
             "control-plane/console/src/listener.rs",
             "control-plane/console/src/site.rs",
@@ -59,7 +59,7 @@ const RULES: &[Rule] = &[
     Rule {
         tokens: &["hyper::client", "client::conn", "client::legacy", "hyper_rustls::"],
         allowed: &[
-            "proto/http-client/",
+            "proto/support/http-client/",
             // A proxy has pools of its own, for HTTP/2 too, and does not box the bodies that pass through.
             "node-agent/ingress/src/upstream/mod.rs",
             // Opens streams in the tunnels of nodes, which speak HTTP/2.
@@ -78,7 +78,7 @@ const RULES: &[Rule] = &[
     },
     Rule {
         tokens: &["ServerCertVerifier", "with_custom_certificate_verifier", "load_native_certs"],
-        allowed: &["proto/http-client/src/tls.rs"],
+        allowed: &["proto/support/http-client/src/tls.rs"],
         reason: "there is one verifier of server certificates: use http_client::tls::Trust",
     },
     Rule {
