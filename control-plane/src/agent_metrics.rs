@@ -9,7 +9,7 @@ use std::{
 };
 
 use apiserver::pki::Validity;
-use proto::prometheus::{Format, Kind, Page};
+use prometheus_text::{Format, Kind, Page};
 
 /// The names of the time that is left and of the failed renewals: for the client certificate, and for the serving one.
 const NAMES: [(&str, &str); 2] = [

@@ -4,7 +4,7 @@ use std::fs;
 
 use futures::{FutureExt as _, future::BoxFuture};
 use http_body_util::BodyExt as _;
-use proto::prometheus::{Format, Kind, Page};
+use prometheus_text::{Format, Kind, Page};
 use tonic::{codegen::Service, service::Routes};
 
 /// Ticks in a second in the times of `/proc`, on every Linux machine.

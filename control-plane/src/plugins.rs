@@ -11,7 +11,7 @@ use client::{
     metrics::Requests,
 };
 use futures::{FutureExt as _, future::BoxFuture};
-use proto::prometheus::{Format, Kind, Page};
+use prometheus_text::{Format, Kind, Page};
 use registry::Caller;
 use tokio::runtime::{Builder, Runtime};
 use tokio_util::sync::CancellationToken;

@@ -24,7 +24,7 @@ use network::{
     pod::{Cni, cni::Plugins},
 };
 use parking_lot::Mutex;
-use proto::prometheus::{Format, Kind, Page};
+use prometheus_text::{Format, Kind, Page};
 use serde_json::{Value, json};
 use tokio::{
     sync::watch,

@@ -5,7 +5,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use proto::prometheus::{Kind, Page};
+use prometheus_text::{Kind, Page};
 
 /// A family of series. One without buckets is a counter.
 #[derive(Debug)]
@@ -197,7 +197,7 @@ impl Measurements {
 
 #[cfg(test)]
 mod tests {
-    use proto::prometheus::Format;
+    use prometheus_text::Format;
 
     use super::*;
 

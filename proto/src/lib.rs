@@ -14,13 +14,12 @@
 //! | [`pod_resources`] | the kubelet's podresources v1 | the node agent and programs that ask who has which device |
 //! | [`kms`] | Kubernetes KMS v2 | the API server and a key service |
 //!
-//! [`codec`] is how the messages of all of them become bytes, and [`prometheus`] writes the text format of metrics.
+//! [`codec`] is how the messages of all of them become bytes.
 
 #![allow(missing_docs, reason = "generated code; the protocol files are the documentation")]
 #![allow(clippy::all, reason = "generated code")]
 
 pub mod codec;
-pub mod prometheus;
 
 /// The packages of the etcd v3 API.
 pub mod etcd {

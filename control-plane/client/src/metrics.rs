@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use proto::prometheus::{Family, Format, Kind, Labels, Page};
+use prometheus_text::{Family, Format, Kind, Labels, Page};
 
 use crate::queue;
 

@@ -8,7 +8,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use proto::prometheus::{Format, Kind, Page};
+use prometheus_text::{Format, Kind, Page};
 use routes::{Owner, Plan};
 
 /// Upper bounds of the buckets of durations, in seconds; Prometheus' usual ones.

@@ -15,7 +15,7 @@ use std::{
 use async_recursion::async_recursion as boxed;
 use jiff::Timestamp;
 use parking_lot::Mutex;
-use proto::prometheus::{Format, Kind, Page};
+use prometheus_text::{Format, Kind, Page};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, warn};

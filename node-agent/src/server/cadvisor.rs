@@ -8,7 +8,7 @@ use std::{
     path::Path,
 };
 
-use proto::prometheus::{Format, Kind, Page};
+use prometheus_text::{Format, Kind, Page};
 
 use crate::{
     cri::{self, Selector, labels, v1},

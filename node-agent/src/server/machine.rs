@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, path::Path};
 
 use jiff::Timestamp;
-use proto::prometheus::{Format, Kind, Page};
+use prometheus_text::{Format, Kind, Page};
 
 use crate::sys::counters::{self, INTERFACE_COLUMNS, keyed, numbers, text};
 

@@ -8,7 +8,7 @@ use std::{
 use client::Informer;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
-use proto::prometheus::{Family, Format, Kind, Page};
+use prometheus_text::{Family, Format, Kind, Page};
 
 use crate::{
     cri::{Selector, labels, v1},

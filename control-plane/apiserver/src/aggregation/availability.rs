@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
 use api::{Status, objects::Target};
 use futures::{StreamExt as _, stream};
-use proto::prometheus::{Format, Kind, Page};
+use prometheus_text::{Format, Kind, Page};
 use registry::{Caller, WriteOptions, bootstrap};
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;

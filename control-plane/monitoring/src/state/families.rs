@@ -1,7 +1,7 @@
 //! The table of `kube_*`: what kubernetes-mixin reads, and what other dashboards commonly do. Only `kube_pod_info` has the label `uid`.
 
 use api::quantity::Quantity;
-use proto::prometheus::Labels;
+use prometheus_text::Labels;
 use serde_json::Value;
 
 use super::render::{

@@ -18,7 +18,7 @@ use apiserver::endpoint::{Access, Answer, Call, Service};
 use async_trait::async_trait;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use http::{HeaderValue, Method, header};
-use proto::prometheus::Format;
+use prometheus_text::Format;
 use registry::ListOptions;
 use tokio::sync::Semaphore;
 

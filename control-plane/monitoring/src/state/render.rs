@@ -3,7 +3,7 @@
 use std::io;
 
 use bytes::Bytes;
-use proto::prometheus::{self, Format, Kind, Labels, Page};
+use prometheus_text::{Format, Kind, Labels, Page};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -41,7 +41,7 @@ pub(super) enum Source {
 
 /// Takes the series of one object.
 pub(super) struct Series<'a, 'b> {
-    family: &'a mut prometheus::Family<'b>,
+    family: &'a mut prometheus_text::Family<'b>,
     identity: &'a [(&'a str, &'a str)],
 }
 

@@ -4,7 +4,7 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use client::error::chain;
 use parking_lot::Mutex;
-use proto::prometheus::{Format, Kind, Page};
+use prometheus_text::{Format, Kind, Page};
 use store::clock::now_unix_ms;
 use store_client::Kv as _;
 use tokio::time::{Instant, sleep_until, timeout};

@@ -15,7 +15,7 @@ use std::{
 
 use async_recursion::async_recursion as boxed;
 use jiff::Timestamp;
-use proto::prometheus::{Format, Kind, Page};
+use prometheus_text::{Format, Kind, Page};
 use tokio_util::sync::CancellationToken;
 
 use self::{

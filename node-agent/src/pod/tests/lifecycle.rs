@@ -44,7 +44,7 @@ async fn a_start_is_measured_once_and_not_again_by_the_next_agent() {
     node.stop_agent().await;
     node.start_agent();
     tokio::time::sleep(limits::RELIST_SLOW * 3).await;
-    let mut page = proto::prometheus::Page::new(proto::prometheus::Format::Plain);
+    let mut page = prometheus_text::Page::new(prometheus_text::Format::Plain);
     node.measurements.write(&mut page);
     let text = page.end();
     for series in [

@@ -1,7 +1,7 @@
 //! The metrics that Prometheus reads at `/metrics`. A metric has the name that it has in etcd, if it means the same;
 //! others begin with `kontiki_`.
 
-use proto::prometheus::{Format, Kind, Page};
+use prometheus_text::{Format, Kind, Page};
 use raft::MemberId;
 use raft::metrics::{PeerSample, Reachability};
 use tonic::Code;

@@ -21,7 +21,7 @@ use std::sync::Arc;
 use futures::future::join_all;
 use http::request::Parts;
 use http::{Method, Request, Response, StatusCode, header};
-use proto::prometheus::Format;
+use prometheus_text::Format;
 use serde_json::json;
 use store_client::{KeyRange, Kv, Range};
 use tonic::Status;

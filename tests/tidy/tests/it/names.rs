@@ -84,14 +84,14 @@ const RULES: &[Rule] = &[
     Rule {
         tokens: &["\"# HELP "],
         allowed: &[
-            "proto/src/prometheus.rs",
+            "proto/support/prometheus-text/",
             // These two read the format.
             "control-plane/apiserver/src/resource_metrics/exposition.rs",
             "node-agent/ingress/src/metrics.rs",
             "tests/",
             "/tests.rs",
         ],
-        reason: "Prometheus' text format is written by proto::prometheus or prometheus-client",
+        reason: "Prometheus' text format is written by prometheus_text or prometheus-client",
     },
     Rule {
         tokens: &["struct Backoff"],

@@ -5,7 +5,7 @@
 //! give them. The crate prometheus-client writes only OpenMetrics, and gives a sample no timestamp.
 //!
 //! ```
-//! use kontiki_proto::prometheus::{Format, Kind, Page};
+//! use kontiki_prometheus_text::{Format, Kind, Page};
 //!
 //! let mut page = Page::new(Format::Plain);
 //! page.family("backups_total", Kind::Counter, "Backups made.").value(&[("result", "ok")], 3.0);
