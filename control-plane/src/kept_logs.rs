@@ -119,7 +119,7 @@ pub(crate) fn settings(options: &Options) -> Result<(Budget, Vec<Destination>), 
     let bytes = size.and_then(|size| u64::try_from(size.units()).ok());
     let bytes =
         bytes.ok_or_else(|| Error::options("the size of kept logs must be a quantity, such as 2Gi"))?;
-    let nanos = api::duration::parse_openapi(options.kept_logs_age.as_deref().unwrap_or(AGE_DEFAULT));
+    let nanos = go_duration::parse_openapi(options.kept_logs_age.as_deref().unwrap_or(AGE_DEFAULT));
     let nanos = nanos.and_then(|nanos| u64::try_from(nanos).ok()).filter(|nanos| *nanos > 0);
     let nanos =
         nanos.ok_or_else(|| Error::options("the age of kept logs must be a duration, such as 36h or 7d"))?;

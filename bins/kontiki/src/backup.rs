@@ -53,7 +53,7 @@ pub struct Schedule {
     #[arg(long, value_name = "LOCATION")]
     backup_location: Option<String>,
     /// Time between two backups; 0 for none but those of `kontiki backup now` [default: 6h]
-    #[arg(long, value_name = "DURATION", value_parser = store_ctl::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = go_duration::parse)]
     backup_interval: Option<Duration>,
     /// Number of backups that each server keeps [default: 8]
     #[arg(long, value_name = "NUMBER")]

@@ -60,8 +60,8 @@ enum Command {
 }
 
 fn parse_ttl(text: &str) -> Result<SignedDuration, String> {
-    text.parse()
-        .ok()
+    go_duration::parse_nanos(text)
+        .map(SignedDuration::from_nanos)
         .filter(SignedDuration::is_positive)
         .ok_or_else(|| "expected a time such as 30m or 48h".to_owned())
 }

@@ -45,7 +45,7 @@ enum Command {
 }
 
 fn parse_ttl(text: &str) -> Result<SignedDuration, String> {
-    let ttl = if text == "0" { Some(SignedDuration::ZERO) } else { text.parse().ok() };
+    let ttl = go_duration::parse_nanos(text).map(SignedDuration::from_nanos);
     ttl.filter(|ttl| !ttl.is_negative()).ok_or_else(|| "expected a time such as 30m or 48h, or 0".to_owned())
 }
 

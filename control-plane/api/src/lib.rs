@@ -9,7 +9,6 @@ pub mod bootstrap_token;
 pub mod certificates;
 mod cidrs;
 pub mod discovery;
-pub mod duration;
 mod health;
 pub mod identity;
 mod invalid;

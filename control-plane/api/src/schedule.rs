@@ -6,7 +6,7 @@
 
 use jiff::{Timestamp, ToSpan, Zoned, civil::DateTime, tz::TimeZone};
 
-use crate::{Invalid, duration};
+use crate::Invalid;
 
 /// Years to look ahead: the 29th of February on a given weekday comes at least this often.
 const YEARS_MAX: i16 = 30;
@@ -91,7 +91,7 @@ impl Schedule {
             None => text,
         };
         if let Some(duration) = text.strip_prefix("@every ") {
-            let nanoseconds = duration::parse(duration).ok_or_else(|| {
+            let nanoseconds = go_duration::parse_nanos(duration).ok_or_else(|| {
                 Invalid(format!("failed to parse duration {text}: time: invalid duration {duration:?}"))
             })?;
             return Ok(Self { times: Times::Every((nanoseconds / 1_000_000_000).max(1)), zone });

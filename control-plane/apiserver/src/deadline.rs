@@ -17,7 +17,7 @@ use crate::{limits, reply::BoxError};
 /// How long a request may take that has this parameter `timeout`. A client can shorten the server's limit, not lengthen it.
 pub fn allotted(timeout: Option<&str>) -> Result<Duration, Status> {
     let Some(text) = timeout.filter(|text| !text.is_empty()) else { return Ok(limits::REQUEST_TIMEOUT) };
-    let nanoseconds = api::duration::parse(text).ok_or_else(|| {
+    let nanoseconds = go_duration::parse_nanos(text).ok_or_else(|| {
         Status::bad_request(format!(
             "invalid timeout specified in the request URL - time: invalid duration {text:?}"
         ))

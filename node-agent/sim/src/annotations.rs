@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::Pod;
 use node_agent::{
     pod::ConfigError,
@@ -62,8 +61,7 @@ fn duration(
         None => Ok(default),
         Some("forever" | "never") => Ok(None),
         Some(text) => {
-            let parsed =
-                text.parse::<SignedDuration>().ok().and_then(|signed| Duration::try_from(signed).ok());
+            let parsed = go_duration::parse(text).ok();
             parsed.map(Some).ok_or(ConfigError::Annotation { key, expected: "a duration such as 10s" })
         }
     }

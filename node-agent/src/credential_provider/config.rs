@@ -7,7 +7,6 @@ use std::{
     time::Duration,
 };
 
-use jiff::SignedDuration;
 use serde::Deserialize;
 
 use super::Error;
@@ -77,8 +76,7 @@ impl Provider {
     /// How long an answer is kept that says this about it, or nothing.
     pub(super) fn cache_duration(&self, said: Option<&str>) -> Result<Duration, Error> {
         let text = said.unwrap_or(&self.default_cache_duration);
-        let duration =
-            text.parse::<SignedDuration>().ok().and_then(|duration| Duration::try_from(duration).ok());
+        let duration = go_duration::parse(text).ok();
         duration.ok_or_else(|| Error::Duration(text.to_owned()))
     }
 

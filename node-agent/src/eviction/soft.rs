@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 
 use super::signal::{self, Observations, Signal, Threshold};
 use crate::{Error, sys::clock::after};
@@ -27,8 +27,7 @@ impl Soft {
             let text = grace.get(name).ok_or_else(|| {
                 Error::Options(format!("the soft eviction threshold {name} has no grace period"))
             })?;
-            let period =
-                text.parse::<SignedDuration>().ok().and_then(|period| Duration::try_from(period).ok());
+            let period = go_duration::parse(text).ok();
             Ok((
                 threshold.signal,
                 period.ok_or_else(|| {

@@ -114,8 +114,8 @@ impl Start {
         };
         let text = format!(
             "Successfully pulled image {asked:?} in {} ({} including waiting). Image size: {} bytes.",
-            api::duration::format(self.since(begun)),
-            api::duration::format(self.since(waiting)),
+            go_duration::format(self.since(begun)),
+            go_duration::format(self.since(waiting)),
             image.size
         );
         events.container(&self.name, "Pulled", text);
@@ -186,7 +186,7 @@ impl Start {
 }
 
 fn progress_text(image: &str, elapsed: Duration, progress: Option<PullProgress>) -> String {
-    let elapsed = api::duration::format(Duration::from_secs(elapsed.as_secs()));
+    let elapsed = go_duration::format(Duration::from_secs(elapsed.as_secs()));
     let detail = match progress {
         None => String::new(),
         Some(PullProgress { total_bytes: 0, .. }) => ": waiting for the registry".to_owned(),

@@ -27,7 +27,6 @@
 mod commands;
 mod connection;
 mod error;
-mod go_duration;
 mod go_flags;
 mod go_strings;
 mod limits;
@@ -37,6 +36,5 @@ mod table;
 
 pub use commands::{Command, run, run_with, version};
 pub use error::Error;
-pub use go_duration::parse as parse_duration;
 pub use go_flags::parse;
 pub use table::Table;

@@ -173,10 +173,7 @@ fn conditions(of: &WebhookConfiguration) -> Result<Vec<Expression>, String> {
 }
 
 fn duration(field: &str, text: &str) -> Result<Duration, String> {
-    let nanoseconds = api::duration::parse(text).and_then(|nanoseconds| u64::try_from(nanoseconds).ok());
-    nanoseconds
-        .map(Duration::from_nanos)
-        .ok_or_else(|| format!("{field}: {text:?} is no duration, such as 30s"))
+    go_duration::parse(text).map_err(|_| format!("{field}: {text:?} is no duration, such as 30s"))
 }
 
 fn one_of(field: &str, value: &str, supported: &[&str]) -> Result<(), String> {

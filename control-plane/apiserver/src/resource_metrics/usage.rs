@@ -58,7 +58,7 @@ impl Used {
 
 fn object(kind: &str, used: Used, field: &str, value: Value) -> Value {
     json!({"kind": kind, "timestamp": time(used.until_ms),
-        "window": api::duration::format(Duration::from_millis(used.until_ms.abs_diff(used.from_ms))), field: value})
+        "window": go_duration::format(Duration::from_millis(used.until_ms.abs_diff(used.from_ms))), field: value})
 }
 
 fn between(before: Option<&Point>, last: &Point) -> Option<Used> {

@@ -140,7 +140,7 @@ fn used(pod: &Value, resource: &str, container: &str) -> Option<(String, Reading
     let first = values.next()??;
     let value = values.try_fold(first, |sum, value| Some(sum + value?))?;
     let at = text(pod, "timestamp").parse().ok()?;
-    let window = text(pod, "window").parse().unwrap_or(WINDOW);
+    let window = go_duration::parse_nanos(text(pod, "window")).map_or(WINDOW, SignedDuration::from_nanos);
     Some((text(&pod["metadata"], "name").to_owned(), Reading { value, at, window }))
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::Checked;
 use crate::library::template_arguments;
 use crate::limits::PATTERNS_MAX;
-use crate::notation::{Timestamp, go_duration};
+use crate::notation::Timestamp;
 use crate::syntax::{Call, Entry, Fold, Issue, Kind, Literal, Node, Tree};
 use crate::types::Type;
 use crate::value::Patterns;
@@ -58,7 +58,7 @@ impl Literals<'_> {
         }
         let Some(first) = call.args.first() else { return };
         let valid = match (&*call.function, &first.kind) {
-            ("duration", Kind::Literal(Literal::String(text))) => go_duration(text).is_some(),
+            ("duration", Kind::Literal(Literal::String(text))) => go_duration::parse_nanos(text).is_some(),
             ("timestamp", Kind::Literal(Literal::String(text))) => Timestamp::rfc3339(text).is_some(),
             ("timestamp", Kind::Literal(Literal::Int(seconds))) => {
                 Timestamp::from_seconds(*seconds).is_some()

@@ -2,7 +2,7 @@
 
 use super::{Row, row};
 use crate::cost::Cost;
-use crate::notation::{Timestamp, duration_shown, go_duration};
+use crate::notation::{Timestamp, duration_shown};
 use crate::value::{Answer, Failure, Meter, Text, Value};
 
 pub(super) const ROWS: &[Row] = &[
@@ -106,7 +106,7 @@ fn to_duration<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
     match args {
         [Value::Duration(nanos) | Value::Int(nanos)] => Ok(Value::Duration(*nanos)),
         [value @ Value::String(_)] => {
-            let nanos = go_duration(value.as_str().unwrap_or_default());
+            let nanos = go_duration::parse_nanos(value.as_str().unwrap_or_default());
             nanos.map(Value::Duration).ok_or_else(|| wrong(value, "google.protobuf.Duration"))
         }
         _ => Err(Failure::Overload),

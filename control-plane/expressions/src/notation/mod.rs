@@ -6,6 +6,5 @@ pub(crate) mod semver;
 mod time;
 pub(crate) mod url;
 
-pub(crate) use api::duration::parse as go_duration;
 pub use time::Timestamp;
 pub(crate) use time::duration_shown;

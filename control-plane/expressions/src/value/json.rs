@@ -61,7 +61,7 @@ fn formatted<'a>(text: &'a str, form: &Form) -> Answer<'a> {
             let bytes = STANDARD.decode(text).map_err(|_| wrong("byte"))?;
             Ok(Value::Bytes(Arc::from(bytes)))
         }
-        Form::Duration => api::duration::parse_openapi(text).map(Value::Duration).ok_or_else(|| {
+        Form::Duration => go_duration::parse_openapi(text).map(Value::Duration).ok_or_else(|| {
             Failure::said(format!("Invalid duration {text}: unable to parse {text} as duration"))
         }),
         Form::Date => Timestamp::date(text).map(Value::Timestamp).ok_or_else(|| wrong("date")),

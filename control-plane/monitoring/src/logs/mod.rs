@@ -144,7 +144,7 @@ fn moment(text: &str, now: Timestamp) -> Option<Timestamp> {
     if text.contains(':') {
         return text.parse().ok();
     }
-    let nanos = api::duration::parse_openapi(text.trim_start_matches('-')).filter(|nanos| *nanos >= 0)?;
+    let nanos = go_duration::parse_openapi(text.trim_start_matches('-')).filter(|nanos| *nanos >= 0)?;
     now.checked_sub(SignedDuration::from_nanos(nanos)).ok()
 }
 

@@ -92,7 +92,7 @@ impl Options {
 pub fn parse_duration(text: &str) -> Option<Duration> {
     match text.strip_suffix('d') {
         Some(days) => (24 * HOUR).checked_mul(u32::from(days.parse::<u16>().ok()?)),
-        None => api::duration::parse_unsigned(text),
+        None => go_duration::parse(text).ok(),
     }
 }
 

@@ -95,7 +95,7 @@ fn cors(of: &Value) -> Cors {
 }
 
 fn checked_duration(text: &str) -> Result<Duration, String> {
-    let duration = api::duration::parse_unsigned(text).ok_or_else(|| format!("{text:?} is no duration"))?;
+    let duration = go_duration::parse(text).map_err(|_| format!("{text:?} is no duration"))?;
     Ok(duration.min(limits::TIMEOUT_MAX))
 }
 

@@ -161,9 +161,9 @@ fn extender(written: &WrittenExtender, connect: Connect<'_>) -> Result<Extender,
     if !written.prioritize_verb.is_empty() && written.weight == 0 {
         return Err("weight must be greater than 0 with a prioritizeVerb".to_owned());
     }
-    let timeout = match written.http_timeout.as_deref().map(str::parse::<jiff::SignedDuration>) {
+    let timeout = match written.http_timeout.as_deref().map(go_duration::parse) {
         Some(Err(why)) => return Err(format!("httpTimeout: {why}")),
-        Some(Ok(timeout)) if timeout.is_positive() => timeout.unsigned_abs(),
+        Some(Ok(timeout)) if !timeout.is_zero() => timeout,
         Some(Ok(_)) | None => EXTENDER_TIMEOUT,
     };
     let url = written.url_prefix.trim_end_matches('/');

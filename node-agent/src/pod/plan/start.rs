@@ -256,7 +256,7 @@ fn bring_up(context: Context<'_>, plan: &mut Plan, sandbox_id: &str, role: Role,
     // An end in the future means that the clock was set back, and nobody knows how long ago it was.
     let backoff = ended.filter(|at| *at <= after(now, limits::CLOCK_STEP_IGNORED));
     if let Some(until) = backoff.and_then(|at| memory.restarts.until(name, at)).filter(|until| *until > now) {
-        let delay = api::duration::format(memory.restarts.delay(name));
+        let delay = go_duration::format(memory.restarts.delay(name));
         let message =
             format!("back-off {delay} restarting failed container={name} pod={}", spec::full_name(pod));
         plan.waits(name, "CrashLoopBackOff", message);

@@ -1,6 +1,6 @@
 //! Revisions and times as users type them for `--at`, `--from`, `--to` and `--time`.
 
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use store::history::Moment;
 
 /// Reads a moment: a revision (`1234`), a time (`2026-11-21T03:00:00Z`, or with an offset), or how long ago (`-90s`,
@@ -17,7 +17,7 @@ pub(crate) fn parse(text: &str, now_unix_ms: u64) -> Result<Moment, String> {
         )
     };
     if let Some(age) = text.strip_prefix('-') {
-        let age: SignedDuration = age.parse().map_err(|_| wrong())?;
+        let age = go_duration::parse(age).map_err(|_| wrong())?;
         let age_ms = u64::try_from(age.as_millis()).map_err(|_| wrong())?;
         return Ok(Moment::UnixMs(now_unix_ms.saturating_sub(age_ms)));
     }

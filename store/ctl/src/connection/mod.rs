@@ -21,7 +21,6 @@ use tonic::transport::{Channel, ClientTlsConfig, Endpoint, Identity};
 use tonic::{Request, Status};
 
 use crate::Error;
-use crate::go_duration;
 
 /// The flags that say how to reach the members of a store, and who asks.
 #[derive(Clone, Debug, clap::Args)]

@@ -8,7 +8,6 @@ use store::auth::jwt::Settings;
 use store::{Error, TokenKind};
 
 use super::refuse;
-use crate::go_duration;
 
 /// Seconds for which a JWT is valid by default, as with etcd.
 const TTL_S: u64 = 300;
@@ -41,7 +40,7 @@ pub fn parse(text: &str) -> Result<TokenKind, Error> {
             private_pem: read("priv-key", settings.remove("priv-key"))?,
             ttl_s: match settings.remove("ttl") {
                 None | Some("") => TTL_S,
-                Some(ttl) => go_duration::parse(ttl).map_err(wrong)?.as_secs(),
+                Some(ttl) => go_duration::parse(ttl).map_err(|error| wrong(error.to_string()))?.as_secs(),
             },
         }),
         other => return Err(wrong(format!("{other:?} is neither simple nor jwt"))),

@@ -14,7 +14,6 @@ use store::{
 use store_client::limits::{TXN_BYTES_MAX, TXN_OPS_MAX};
 
 use super::{IgnoredFlags, advertised_address, auth_token, config_file, refuse};
-use crate::go_duration;
 use crate::go_flags::boolean;
 
 /// Runs one member of a replicated key-value store that speaks the etcd v3 API.
@@ -456,8 +455,7 @@ fn backup_retention(text: &str) -> Result<Retention, String> {
 
 /// Reads an age as in `72h`, `30m` or `90s`.
 fn age(text: &str) -> Option<Duration> {
-    let age: jiff::SignedDuration = text.parse().ok()?;
-    Duration::try_from(age).ok().filter(|age| !age.is_zero())
+    go_duration::parse(text).ok().filter(|age| !age.is_zero())
 }
 
 fn addresses(option: &'static str, urls: &[String]) -> Result<Vec<SocketAddr>, Error> {
@@ -507,7 +505,9 @@ fn revisions(text: &str) -> Result<i64, Error> {
 fn seconds(text: &str) -> Result<u64, Error> {
     let hours = text.parse::<u64>().ok().map(|hours| hours.checked_mul(3600));
     let read = hours.map(|seconds| seconds.ok_or_else(|| format!("{text} hours are too many")));
-    let read = read.unwrap_or_else(|| go_duration::parse(text).map(|duration| duration.as_secs()));
+    let read = read.unwrap_or_else(|| {
+        go_duration::parse(text).map(|duration| duration.as_secs()).map_err(|error| error.to_string())
+    });
     read.map_err(|detail| refuse("auto-compaction-retention", &detail))
 }
 

@@ -9,6 +9,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("proto", &[]),
     ("http-client", &[]),
     ("prometheus-text", &[]),
+    ("go-duration", &[]),
     ("api", &[]),
     ("key-pair", &[]),
     ("raft", &["proto"]),

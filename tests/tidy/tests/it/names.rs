@@ -99,10 +99,9 @@ const RULES: &[Rule] = &[
         reason: "there is one exponential back-off: use client::backoff::Backoff",
     },
     Rule {
-        tokens: &["\"µs\""],
-        // The store does not depend on the control plane.
-        allowed: &["control-plane/api/src/duration.rs", "store/ctl/src/go_duration.rs"],
-        reason: "Go's durations are parsed by api::duration",
+        tokens: &["\"µs\"", "parse::<SignedDuration>", "parse::<jiff::SignedDuration>"],
+        allowed: &["proto/support/go-duration/", "tests/"],
+        reason: "Go's durations are parsed by go_duration",
     },
     Rule {
         tokens: &["nix::mount", "nix::sched", "rustix::mount", "rtnetlink::", "libcontainer::"],

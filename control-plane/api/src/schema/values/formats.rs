@@ -8,7 +8,7 @@ use std::{
 use base64::Engine as _;
 use regex::Regex;
 
-use crate::{duration, names};
+use crate::names;
 
 macro_rules! patterns {
     ($($name:ident $text:expr;)*) => {
@@ -37,7 +37,7 @@ static FORMATS: &[(&str, Test)] = &[
     ("creditcard", |text| (13..=16).contains(&text.bytes().filter(u8::is_ascii_digit).count())),
     ("date", |text| text.parse::<jiff::civil::Date>().is_ok() && text.len() == 10),
     ("datetime", is_date_time),
-    ("duration", |text| duration::parse_openapi(text).is_some()),
+    ("duration", |text| go_duration::parse_openapi(text).is_some()),
     ("email", is_email),
     ("hexcolor", |text| HEX_COLOR.is_match(text)),
     ("hostname", |text| text.len() <= 255 && HOSTNAME.is_match(text)),

@@ -104,7 +104,7 @@ impl Kms {
     /// How long the service may take to answer.
     pub(super) fn timeout(&self) -> Result<Duration, String> {
         let Some(text) = &self.timeout else { return Ok(SERVICE_TIMEOUT) };
-        let parsed = text.parse::<jiff::SignedDuration>().ok().and_then(|d| Duration::try_from(d).ok());
+        let parsed = go_duration::parse(text).ok();
         parsed.filter(|d| !d.is_zero()).ok_or_else(|| "timeout should be a positive value".to_owned())
     }
 }

@@ -17,7 +17,6 @@ use store_client::KeyRange;
 use super::defrag::NOTHING_TO_DO;
 use crate::Error;
 use crate::connection::{AuthenticatedChannel, ConnectionFlags};
-use crate::go_duration;
 use load::Load;
 
 /// Least number of random digits in a key: enough that no key is written twice.

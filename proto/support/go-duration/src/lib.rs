@@ -1,4 +1,4 @@
-//! Durations as Go writes them, such as `1h2m3.5s`. Pure.
+//! Durations as Go writes them, such as `1h2m3.5s`.
 
 use std::time::Duration;
 
@@ -35,8 +35,21 @@ const SHORT_UNITS: [(&str, i128); 4] = [
     ("wk", 7 * 24 * 3600 * NANOS),
 ];
 
-/// The nanoseconds of a duration; `None` if it is none, or longer than Go can count.
-pub fn parse(text: &str) -> Option<i64> {
+/// The text is malformed, negative or out of range.
+#[derive(Debug, thiserror::Error)]
+#[error("{text:?} is not a duration, as in 300ms, 10s or 1h30m")]
+pub struct Error {
+    text: String,
+}
+
+/// Parses a duration that is not negative.
+pub fn parse(text: &str) -> Result<Duration, Error> {
+    let nanos = parse_nanos(text).and_then(|nanos| u64::try_from(nanos).ok());
+    nanos.map(Duration::from_nanos).ok_or_else(|| Error { text: text.to_owned() })
+}
+
+/// Parses a signed duration into nanoseconds, like Go's `time.ParseDuration`. `None` if it is malformed or out of range.
+pub fn parse_nanos(text: &str) -> Option<i64> {
     let (negative, mut rest) = match text.as_bytes().first()? {
         b'-' => (true, &text[1..]),
         b'+' => (false, &text[1..]),
@@ -68,14 +81,9 @@ pub fn parse(text: &str) -> Option<i64> {
     i64::try_from(if negative { -total } else { total }).ok()
 }
 
-/// As [`parse`], but `None` for a negative duration.
-pub fn parse_unsigned(text: &str) -> Option<Duration> {
-    u64::try_from(parse(text)?).ok().map(Duration::from_nanos)
-}
-
-/// The nanoseconds of OpenAPI's format `duration`: what [`parse`] takes, or words such as `3 days`.
+/// The nanoseconds of OpenAPI's format `duration`: what [`parse_nanos`] takes, or words such as `3 days`.
 pub fn parse_openapi(text: &str) -> Option<i64> {
-    if let Some(duration) = parse(text) {
+    if let Some(duration) = parse_nanos(text) {
         return Some(duration);
     }
     let (mut total, mut found, mut rest) = (0i64, false, text);
@@ -121,6 +129,23 @@ mod tests {
     }
 
     #[test]
+    fn unsigned_durations_need_a_unit() {
+        for (text, millis) in [
+            ("0", 0),
+            ("0s", 0),
+            ("300ms", 300),
+            ("1m30s", 90_000),
+            ("1.5h", 5_400_000),
+            ("2h0m0s", 7_200_000),
+        ] {
+            assert_eq!(parse(text).unwrap(), Duration::from_millis(millis), "{text}");
+        }
+        for text in ["", "10", "ten", "5 apples", "-1s", "1e300h", "1.2.3s"] {
+            assert!(parse(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
     fn durations_of_openapi_have_longer_units() {
         assert_eq!(parse_openapi("2 days 3 hours"), Some(51 * 3_600_000_000_000));
         assert_eq!(parse_openapi("soon"), None);
@@ -141,7 +166,7 @@ mod tests {
             ("3000000h", None),
         ];
         for (text, expected) in cases {
-            assert_eq!(parse(text), expected, "{text}");
+            assert_eq!(parse_nanos(text), expected, "{text}");
         }
     }
 }
