@@ -1,16 +1,22 @@
-//! Sends finished spans to a collector, as OTLP over HTTP with JSON bodies.
+//! Sends finished spans to a collector, as OTLP over HTTP with protobuf bodies.
 
 use std::sync::Arc;
 
 use http::{Request, header};
 use http_client::{BoxError, Client, tls::Trust};
-use serde_json::{Value, json};
+use opentelemetry_proto::tonic::{
+    collector::trace::v1::ExportTraceServiceRequest,
+    common::v1::InstrumentationScope,
+    resource::v1::Resource,
+    trace::v1::{ResourceSpans, ScopeSpans, Span},
+};
+use prost::Message as _;
 use tokio::sync::mpsc;
 
-use super::{Options, limits};
+use super::{Options, attribute, limits};
 
 /// Starts the thread that sends. It ends when the answered sender is dropped.
-pub(super) fn start(options: Options) -> mpsc::Sender<Value> {
+pub(super) fn start(options: Options) -> mpsc::Sender<Span> {
     let (sender, spans) = mpsc::channel(limits::QUEUE_SPANS_MAX);
     // Without a thread the queue is closed, and spans are dropped. Nothing may be logged here: this runs inside the subscriber.
     let _ = std::thread::Builder::new().name("traces".to_owned()).spawn(move || {
@@ -22,7 +28,7 @@ pub(super) fn start(options: Options) -> mpsc::Sender<Value> {
     sender
 }
 
-async fn run(options: Options, mut spans: mpsc::Receiver<Value>) {
+async fn run(options: Options, mut spans: mpsc::Receiver<Span>) {
     let trust = if options.url.scheme_str() == Some("https") { Trust::system() } else { Trust::nobody() };
     let client = Client::builder(Arc::new(trust.anonymous())).build();
     let (mut batch, mut is_failing) = (Vec::new(), false);
@@ -42,12 +48,17 @@ async fn run(options: Options, mut spans: mpsc::Receiver<Value>) {
     }
 }
 
-async fn send(client: &Client, options: &Options, spans: Vec<Value>) -> Result<(), BoxError> {
-    let service = json!({"key": "service.name", "value": {"stringValue": options.service}});
-    let scope = json!({"scope": {"name": "kontiki"}, "spans": spans});
-    let body = json!({"resourceSpans": [{"resource": {"attributes": [service]}, "scopeSpans": [scope]}]});
-    let request = Request::post(options.url.clone()).header(header::CONTENT_TYPE, "application/json");
-    let mut request = request.body(http_client::full(body.to_string().into()))?;
+async fn send(client: &Client, options: &Options, spans: Vec<Span>) -> Result<(), BoxError> {
+    let attributes = vec![attribute("service.name", options.service.clone())];
+    let scope = InstrumentationScope { name: "kontiki".to_owned(), ..InstrumentationScope::default() };
+    let resource_spans = vec![ResourceSpans {
+        resource: Some(Resource { attributes, ..Resource::default() }),
+        scope_spans: vec![ScopeSpans { scope: Some(scope), spans, ..ScopeSpans::default() }],
+        ..ResourceSpans::default()
+    }];
+    let body = ExportTraceServiceRequest { resource_spans }.encode_to_vec();
+    let request = Request::post(options.url.clone()).header(header::CONTENT_TYPE, "application/x-protobuf");
+    let mut request = request.body(http_client::full(body.into()))?;
     request.headers_mut().extend(options.headers.clone());
     let code = client.request(request).await?.status();
     if code.is_success() { Ok(()) } else { Err(format!("status {code}").into()) }

@@ -9,7 +9,10 @@ mod limits;
 use std::{collections::BTreeMap, fmt::Debug, sync::OnceLock};
 
 use http::{HeaderMap, HeaderName, HeaderValue, Uri};
-use serde_json::{Value, json};
+use opentelemetry_proto::tonic::{
+    common::v1::{AnyValue, KeyValue, any_value::Value},
+    trace::v1::{Span, Status, span::SpanKind, status::StatusCode},
+};
 use tokio::sync::mpsc;
 use tracing::{
     Subscriber,
@@ -79,7 +82,7 @@ fn filtered<S: Subscriber + for<'a> LookupSpan<'a>>(layer: Exporting) -> impl La
 
 struct Exporting {
     options: Options,
-    queue: OnceLock<mpsc::Sender<Value>>,
+    queue: OnceLock<mpsc::Sender<Span>>,
 }
 
 /// A span that will be exported.
@@ -167,30 +170,33 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Exporting {
 }
 
 impl Open {
-    fn into_otlp(mut self, ended: jiff::Timestamp) -> Value {
-        const INTERNAL: u8 = 1;
-        const SERVER: u8 = 2;
-        const ERROR: u8 = 2;
+    fn into_otlp(mut self, ended: jiff::Timestamp) -> Span {
         let stage = self.fields.0.remove("stage");
         let field = |name: &str| self.fields.0.get(name).map_or("", String::as_str);
         let (name, kind) = match stage {
-            Some(stage) => (stage, INTERNAL),
-            None => (format!("{} {}", field("verb"), field("resource")).trim().to_owned(), SERVER),
+            Some(stage) => (stage, SpanKind::Internal),
+            None => (format!("{} {}", field("verb"), field("resource")).trim().to_owned(), SpanKind::Server),
         };
-        let status = if field("code").starts_with('5') { ERROR } else { 0 };
-        let attributes: Vec<Value> = self
-            .fields
-            .0
-            .iter()
-            .map(|(key, value)| json!({"key": key, "value": {"stringValue": value}}))
-            .collect();
-        json!({
-            "traceId": format!("{:032x}", self.trace), "spanId": format!("{:016x}", self.id),
-            "parentSpanId": self.parent.map(|parent| format!("{parent:016x}")).unwrap_or_default(),
-            "name": name, "kind": kind, "attributes": attributes, "status": {"code": status},
-            "startTimeUnixNano": self.begun.as_nanosecond().to_string(), "endTimeUnixNano": ended.as_nanosecond().to_string(),
-        })
+        let status = if field("code").starts_with('5') { StatusCode::Error } else { StatusCode::Unset };
+        let unix_nanos = |time: jiff::Timestamp| u64::try_from(time.as_nanosecond()).unwrap_or(0);
+        Span {
+            trace_id: self.trace.to_be_bytes().into(),
+            span_id: self.id.to_be_bytes().into(),
+            parent_span_id: self.parent.map(|parent| parent.to_be_bytes().into()).unwrap_or_default(),
+            name,
+            kind: kind.into(),
+            attributes: self.fields.0.into_iter().map(|(key, value)| attribute(key, value)).collect(),
+            status: Some(Status { code: status.into(), ..Status::default() }),
+            start_time_unix_nano: unix_nanos(self.begun),
+            end_time_unix_nano: unix_nanos(ended),
+            ..Span::default()
+        }
     }
+}
+
+fn attribute(key: &str, value: String) -> KeyValue {
+    let value = Some(AnyValue { value: Some(Value::StringValue(value)) });
+    KeyValue { key: key.to_owned(), value, ..KeyValue::default() }
 }
 
 #[cfg(test)]
@@ -202,7 +208,7 @@ mod tests {
     const PARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 
     /// The spans of so many requests that a queue of four takes.
-    fn exported(ratio: f64, traceparent: &str, is_trusted: bool, requests: usize) -> Vec<Value> {
+    fn exported(ratio: f64, traceparent: &str, is_trusted: bool, requests: usize) -> Vec<Span> {
         let (sender, mut spans) = mpsc::channel(4);
         let options =
             Options { url: Uri::default(), headers: HeaderMap::new(), service: String::new(), ratio };
@@ -225,10 +231,10 @@ mod tests {
         assert!(exported(1.0, &PARENT.replace("-01", "-00"), true, 1).is_empty());
         assert!(exported(0.0, "00-0-0-01", true, 1).is_empty());
         let spans = exported(0.0, PARENT, true, 1);
-        assert_eq!((&spans[0]["name"], &spans[1]["name"]), (&json!("authorization"), &json!("get")));
-        assert_eq!(spans[0]["parentSpanId"], spans[1]["spanId"]);
-        assert_eq!(spans[0]["traceId"], "0af7651916cd43dd8448eb211c80319c");
-        assert_eq!(spans[1]["parentSpanId"], "b7ad6b7169203331");
+        assert_eq!([&spans[0].name, &spans[1].name], ["authorization", "get"]);
+        assert_eq!(spans[0].parent_span_id, spans[1].span_id);
+        assert_eq!(spans[0].trace_id, 0x0af7651916cd43dd8448eb211c80319c_u128.to_be_bytes());
+        assert_eq!(spans[1].parent_span_id, 0xb7ad6b7169203331_u64.to_be_bytes());
     }
 
     #[test]

@@ -1,7 +1,13 @@
-//! OTLP: the fields of `opentelemetry.proto.collector.logs.v1` that are used, with the attributes of the semantic conventions.
+//! Encodes log lines as OTLP, with the attributes of the semantic conventions.
 
 use std::sync::Arc;
 
+use opentelemetry_proto::tonic::{
+    collector::logs::v1::{ExportLogsServiceRequest, ExportLogsServiceResponse},
+    common::v1::{AnyValue, KeyValue, any_value::Value},
+    logs::v1::{LogRecord, ResourceLogs, ScopeLogs},
+    resource::v1::Resource,
+};
 use prost::Message;
 
 use super::{
@@ -12,90 +18,29 @@ use super::{
 /// The owners for which the conventions have an attribute.
 const WORKLOADS: [&str; 6] = ["Deployment", "ReplicaSet", "StatefulSet", "DaemonSet", "Job", "CronJob"];
 
-#[derive(Message)]
-struct ExportRequest {
-    #[prost(message, repeated, tag = "1")]
-    resource_logs: Vec<ResourceLogs>,
-}
-
-#[derive(Message)]
-struct ResourceLogs {
-    #[prost(message, optional, tag = "1")]
-    resource: Option<Resource>,
-    #[prost(message, repeated, tag = "2")]
-    scope_logs: Vec<ScopeLogs>,
-}
-
-#[derive(Message)]
-struct Resource {
-    #[prost(message, repeated, tag = "1")]
-    attributes: Vec<KeyValue>,
-}
-
-#[derive(Message)]
-struct ScopeLogs {
-    #[prost(message, repeated, tag = "2")]
-    log_records: Vec<LogRecord>,
-}
-
-#[derive(Message)]
-struct LogRecord {
-    #[prost(fixed64, tag = "1")]
-    time_unix_nano: u64,
-    #[prost(message, optional, tag = "5")]
-    body: Option<AnyValue>,
-    #[prost(message, repeated, tag = "6")]
-    attributes: Vec<KeyValue>,
-}
-
-#[derive(Message)]
-struct KeyValue {
-    #[prost(string, tag = "1")]
-    key: String,
-    #[prost(message, optional, tag = "2")]
-    value: Option<AnyValue>,
-}
-
-/// One of its fields is set.
-#[derive(Message)]
-struct AnyValue {
-    #[prost(string, optional, tag = "1")]
-    string_value: Option<String>,
-    #[prost(int64, optional, tag = "3")]
-    int_value: Option<i64>,
-}
-
-#[derive(Message)]
-struct ExportResponse {
-    #[prost(message, optional, tag = "1")]
-    partial_success: Option<PartialSuccess>,
-}
-
-#[derive(Message)]
-struct PartialSuccess {
-    #[prost(uint64, tag = "1")]
-    rejected_log_records: u64,
-}
-
 pub fn request(node: &str, entries: &[Entry]) -> Vec<u8> {
     let runs = entries.chunk_by(|one, next| Arc::ptr_eq(&one.origin, &next.origin));
     let resource_logs = runs.map(|run| ResourceLogs {
         resource: run.first().map(|entry| resource(node, &entry.origin)),
-        scope_logs: vec![ScopeLogs { log_records: run.iter().map(record).collect() }],
+        scope_logs: vec![ScopeLogs { log_records: run.iter().map(record).collect(), ..ScopeLogs::default() }],
+        ..ResourceLogs::default()
     });
-    ExportRequest { resource_logs: resource_logs.collect() }.encode_to_vec()
+    ExportLogsServiceRequest { resource_logs: resource_logs.collect() }.encode_to_vec()
 }
 
 /// `None` for what is no answer of a collector, such as the page of a proxy that wants a login.
 pub fn reply(body: &[u8]) -> Option<Reply> {
     // Some receivers answer in JSON whatever they are sent.
     let is_json = || serde_json::from_slice::<serde_json::Value>(body).is_ok();
-    let answer = ExportResponse::decode(body).ok().or_else(|| is_json().then(ExportResponse::default))?;
-    Some(Reply::Taken { rejected: answer.partial_success.map_or(0, |partial| partial.rejected_log_records) })
+    let answer = ExportLogsServiceResponse::decode(body)
+        .ok()
+        .or_else(|| is_json().then(ExportLogsServiceResponse::default))?;
+    let rejected = answer.partial_success.map_or(0, |partial| partial.rejected_log_records);
+    Some(Reply::Taken { rejected: u64::try_from(rejected).unwrap_or(0) })
 }
 
 fn resource(node: &str, Origin { pod, container, restart }: &Origin) -> Resource {
-    let restarts = AnyValue { string_value: None, int_value: Some((*restart).into()) };
+    let restarts = AnyValue { value: Some(Value::IntValue((*restart).into())) };
     let mut attributes = vec![
         attribute("service.name", pod.owners.last().map_or(container.as_str(), |owner| owner.name.as_str())),
         attribute("k8s.node.name", node),
@@ -103,7 +48,11 @@ fn resource(node: &str, Origin { pod, container, restart }: &Origin) -> Resource
         attribute("k8s.pod.name", &pod.name),
         attribute("k8s.pod.uid", &pod.uid),
         attribute("k8s.container.name", container),
-        KeyValue { key: "k8s.container.restart_count".to_owned(), value: Some(restarts) },
+        KeyValue {
+            key: "k8s.container.restart_count".to_owned(),
+            value: Some(restarts),
+            ..KeyValue::default()
+        },
     ];
     if let Some(owner) = pod.owners.first() {
         attributes.push(attribute("kontiki.owner", &format!("{}/{}", owner.kind, owner.name)));
@@ -113,7 +62,7 @@ fn resource(node: &str, Origin { pod, container, restart }: &Origin) -> Resource
     }
     attributes
         .extend(pod.labels.iter().map(|(key, value)| attribute(&format!("k8s.pod.label.{key}"), value)));
-    Resource { attributes }
+    Resource { attributes, ..Resource::default() }
 }
 
 fn record(entry: &Entry) -> LogRecord {
@@ -121,15 +70,16 @@ fn record(entry: &Entry) -> LogRecord {
         time_unix_nano: u64::try_from(entry.time.as_nanosecond()).unwrap_or(0),
         body: Some(string(&entry.text)),
         attributes: vec![attribute("log.iostream", entry.stream), attribute("log.record.uid", &entry.id)],
+        ..LogRecord::default()
     }
 }
 
 fn attribute(key: &str, value: &str) -> KeyValue {
-    KeyValue { key: key.to_owned(), value: Some(string(value)) }
+    KeyValue { key: key.to_owned(), value: Some(string(value)), ..KeyValue::default() }
 }
 
 fn string(text: &str) -> AnyValue {
-    AnyValue { string_value: Some(text.to_owned()), int_value: None }
+    AnyValue { value: Some(Value::StringValue(text.to_owned())) }
 }
 
 #[cfg(test)]
