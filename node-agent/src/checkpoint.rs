@@ -6,8 +6,7 @@
 
 use std::{
     collections::BTreeMap,
-    fs,
-    io::{self, Write},
+    fs, io,
     path::{Path, PathBuf},
 };
 
@@ -84,11 +83,7 @@ pub fn read<T: DeserializeOwned>(path: &Path) -> Option<T> {
 /// Replaces a file. A power cut leaves the old one or the new one.
 pub fn write<T: Serialize>(path: &Path, value: &T) -> io::Result<()> {
     path.parent().map_or(Ok(()), fs::create_dir_all)?;
-    let aside = path.with_extension("new");
-    let mut file = fs::File::create(&aside)?;
-    file.write_all(&serde_json::to_vec(value)?)?;
-    file.sync_data()?;
-    fs::rename(aside, path)
+    durable_file::write(path, serde_json::to_vec(value)?)
 }
 
 #[cfg(test)]

@@ -160,8 +160,7 @@ impl PullRecords {
             let _writing = inner.writing.lock();
             let state = inner.state.lock().clone();
             fs::DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
-            checkpoint::write(&directory.join(FILE), &state)?;
-            fs::File::open(&directory)?.sync_all()
+            checkpoint::write(&directory.join(FILE), &state)
         };
         tokio::task::spawn_blocking(write).await.map_err(io::Error::other)?
     }

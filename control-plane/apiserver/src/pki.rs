@@ -218,13 +218,8 @@ fn serial() -> SerialNumber {
 
 /// Creates the file with its mode from the start, so that a key is never readable by others.
 fn write(path: &Path, text: &str, mode: u32) -> Result<(), Error> {
-    use std::{io::Write, os::unix::fs::OpenOptionsExt};
     let file = |source| Error::File { action: "writing", path: path.into(), source };
-    let beside = path.with_extension("new");
-    let mut options = std::fs::OpenOptions::new();
-    let mut out = options.write(true).create(true).truncate(true).mode(mode).open(&beside).map_err(file)?;
-    out.write_all(text.as_bytes()).and_then(|()| out.sync_all()).map_err(file)?;
-    std::fs::rename(&beside, path).map_err(file)
+    durable_file::Options::new().mode(mode).write(path, text).map_err(file)
 }
 
 /// A private key, as PEM: for service account tokens, or for a [`signing_request`].

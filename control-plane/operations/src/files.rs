@@ -1,9 +1,8 @@
 //! Files that only their owner may read, such as keys.
 
 use std::{
-    fs,
-    io::{self, Write as _},
-    os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, fchown},
+    fs, io,
+    os::unix::fs::{DirBuilderExt, MetadataExt},
     path::{Component, Path, PathBuf},
 };
 
@@ -25,31 +24,24 @@ pub fn make_dir(path: &Path) -> Result<(), FileError> {
     made.map_err(|source| FileError { action: "make directory", path: path.to_owned(), source })
 }
 
-/// Replaces a file atomically, readable by the owner only. Written by root, it keeps its owner, or gets that of its directory.
+/// Replaces a file atomically and durably, readable by the owner only. Written by root, it keeps its owner, or gets that of its directory.
 pub fn write_private(path: &Path, bytes: &[u8]) -> Result<(), FileError> {
     let failed = |source| FileError { action: "write", path: path.to_owned(), source };
     if let Some(dir) = path.parent() {
         make_dir(dir)?;
     }
-    let mut temporary = path.as_os_str().to_owned();
-    temporary.push(".new");
-    let mut file = fs::OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o600)
-        .custom_flags(rustix::fs::OFlags::NOFOLLOW.bits().cast_signed())
-        .open(&temporary)
-        .map_err(failed)?;
-    // What root writes for a server without root, or for a user, must stay readable for them.
-    // In a directory such as /tmp, anybody may have made the old file.
-    let dir = path.parent().and_then(|dir| fs::metadata(dir).ok()).filter(|dir| dir.mode() & 0o002 == 0);
-    let model = dir.map(|dir| fs::metadata(path).ok().filter(|old| old.uid() != 0).unwrap_or(dir));
-    if let Some(model) = model.filter(|model| model.uid() != 0 && rustix::process::geteuid().is_root()) {
-        fchown(&file, Some(model.uid()), Some(model.gid())).map_err(failed)?;
-    }
-    file.write_all(bytes).and_then(|()| file.sync_all()).map_err(failed)?;
-    fs::rename(&temporary, path).map_err(failed)
+    let owner = inherited_owner(path).filter(|(uid, _)| *uid != 0 && rustix::process::geteuid().is_root());
+    let (uid, gid) = owner.unzip();
+    durable_file::Options::new().owner(uid, gid).write(path, bytes).map_err(failed)
+}
+
+/// The user and group that must still be able to read a file after root has replaced it.
+fn inherited_owner(path: &Path) -> Option<(u32, u32)> {
+    let dir = fs::metadata(path.parent()?).ok().filter(|dir| dir.mode() & 0o002 == 0)?;
+    // In a shared directory, another user may have planted the old file.
+    let old = fs::metadata(path).ok().filter(|old| old.uid() != 0 && dir.mode() & 0o020 == 0);
+    let model = old.unwrap_or(dir);
+    Some((model.uid(), model.gid()))
 }
 
 /// The canonical form of a path, which need not exist.
@@ -64,4 +56,25 @@ pub fn resolve(path: &Path) -> PathBuf {
         resolved = fs::canonicalize(&resolved).unwrap_or(resolved);
     }
     resolved
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::{PermissionsExt, chown};
+
+    use super::*;
+
+    #[test]
+    fn a_file_planted_in_a_shared_directory_lends_neither_mode_nor_owner() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::set_permissions(&dir, fs::Permissions::from_mode(0o775)).unwrap();
+        let (path, user) = (dir.path().join("kubeconfig"), rustix::process::geteuid());
+        for planted in [&path, &path.with_extension("new")] {
+            fs::write(planted, "").unwrap();
+            chown(planted, user.is_root().then_some(65534), None).unwrap();
+        }
+        write_private(&path, b"key").unwrap();
+        let written = fs::metadata(&path).unwrap();
+        assert_eq!((written.uid(), written.mode() & 0o777), (user.as_raw(), 0o600));
+    }
 }

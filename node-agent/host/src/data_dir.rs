@@ -6,7 +6,7 @@
 use std::{
     fs,
     io::{self, Write as _},
-    os::unix::fs::MetadataExt as _,
+    os::unix::fs::{MetadataExt as _, PermissionsExt as _},
     path::{Path, PathBuf},
 };
 
@@ -24,6 +24,8 @@ const CLAIM: &str = ".kontiki-agent";
 const IMPORTED: &str = "imported-images";
 /// What a crash during an atomic write leaves.
 const TEMPORARY: &str = ".*.kontiki.tmp";
+/// Directories in `agent` that the operator fills, possibly before the installation.
+const SUPPLIED: [&str; 2] = ["manifests", "seccomp"];
 
 /// The names that an agent creates. `*` matches any text.
 const AGENT_NAMES: &[&str] = &[
@@ -101,10 +103,38 @@ pub(crate) fn claim_for_agent(config: &Config) -> Result<(), Error> {
     if is_claimed(&dir, Role::Agent) {
         return Ok(());
     }
-    match reserved(config, Role::Agent)?.into_iter().find(|path| path.extension() != Some("tmp".as_ref())) {
-        Some(taken) => Err(Error::NameTaken(taken)),
-        None => Ok(files::write_private(&dir.join(CLAIM), b"")?),
+    let is_taken = |path: &PathBuf| path.extension() != Some("tmp".as_ref()) && holds_files(path);
+    if let Some(taken) = reserved(config, Role::Agent)?.into_iter().find(is_taken) {
+        return Err(Error::NameTaken(taken));
     }
+    // The server's directory may have the same parents, and its user must be able to enter them.
+    make_public_parents(&dir)?;
+    Ok(files::write_private(&dir.join(CLAIM), b"")?)
+}
+
+/// Creates the missing parents of a path with mode 0755, regardless of the umask.
+pub(crate) fn make_public_parents(path: &Path) -> Result<(), FileError> {
+    let is_missing = |dir: &&Path| !dir.as_os_str().is_empty() && !dir.exists();
+    let missing: Vec<&Path> = path.ancestors().skip(1).take_while(is_missing).collect();
+    for dir in missing.into_iter().rev() {
+        fs::create_dir_all(dir)
+            .and_then(|()| fs::set_permissions(dir, fs::Permissions::from_mode(0o755)))
+            .map_err(failed("make directory", dir))?;
+    }
+    Ok(())
+}
+
+/// Whether [`remove`] could delete more than empty directories, such as those of a newly mounted disk.
+fn holds_files(path: &Path) -> bool {
+    removable_entries(path).ok().is_none_or(|entries| entries.iter().any(|entry| holds_files(entry)))
+}
+
+/// The entries of a directory, except [`SUPPLIED`] ones.
+fn removable_entries(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let entries = fs::read_dir(dir)?.collect::<io::Result<Vec<_>>>()?;
+    let is_supplied =
+        |path: &PathBuf| dir.ends_with("agent") && SUPPLIED.iter().any(|name| path.ends_with(name));
+    Ok(entries.iter().map(fs::DirEntry::path).filter(|path| !is_supplied(path)).collect())
 }
 
 /// Records that Kontiki is about to create the archive `name` in the directory `images`.
@@ -126,6 +156,7 @@ pub(crate) fn clear(config: &Config, role: Role) -> Result<(), Error> {
     if role == Role::Agent {
         let (images, list) = (dir.join("images"), fs::read_to_string(dir.join(IMPORTED)).unwrap_or_default());
         for name in list.lines().filter_map(|line| Path::new(line).file_name()) {
+            durable_file::remove_leftovers(&images.join(name));
             remove(&images.join(name))?;
         }
         let _ = fs::remove_dir(images);
@@ -136,11 +167,20 @@ pub(crate) fn clear(config: &Config, role: Role) -> Result<(), Error> {
 }
 
 /// Deletes a file, a symlink or a tree, if it exists. A mount point is emptied; a mount below it, such as a network volume, is an error.
+/// The operator's files in [`SUPPLIED`] stay.
 pub(crate) fn remove(path: &Path) -> Result<(), Error> {
     let outcome = if path.is_dir() && !path.is_symlink() {
         let mounts = runtime::remove::mounts_inside(&files::resolve(path));
         if let Some(mount) = mounts.map_err(failed("list the mounts in", path))?.pop() {
             return Err(Error::Mounted(mount));
+        }
+        if path.ends_with("agent")
+            && SUPPLIED.iter().map(|name| path.join(name)).any(|dir| dir.exists() && holds_files(&dir))
+        {
+            return removable_entries(path)
+                .map_err(failed("read", path))?
+                .iter()
+                .try_for_each(|entry| remove(entry));
         }
         fs::remove_dir_all(path)
     } else {
@@ -160,9 +200,10 @@ fn reserved(config: &Config, role: Role) -> Result<Vec<PathBuf>, FileError> {
         entries => entries.map_err(failed("read", &dir))?,
     };
     let matches = |entry: &fs::DirEntry, pattern: &str| {
-        // A crash may have left the temporary file of an atomic write.
-        let name = entry.file_name().to_string_lossy().trim_end_matches(".new").to_owned();
-        pattern.strip_suffix('*').map_or(name == pattern, |prefix| name.starts_with(prefix))
+        let name = entry.file_name().to_string_lossy().into_owned();
+        pattern
+            .split_once('*')
+            .map_or(name == pattern, |(start, end)| name.starts_with(start) && name.ends_with(end))
     };
     let found = names.iter().flat_map(|name| entries.iter().filter(move |entry| matches(entry, name)));
     // These certificates are supplied by the operator.
@@ -201,13 +242,35 @@ mod tests {
                 record_import(&dir.join("images"), archive.as_ref()).unwrap();
             }
             create(&dir, &ours);
-            create(&dir, &["added-later"]);
+            create(&dir, &["added-later", ".joined.json.0.kontiki.tmp"]);
             symlink("photos", dir.join("agent")).unwrap();
             clear(&config(&dir), Role::Agent).unwrap();
             assert_eq!(foreign.map(|name| dir.join(name).exists()), [true; 4]);
             assert_eq!(ours.map(|name| dir.join(name).exists()), [false; 4]);
             assert_eq!(fs::read_dir(dir).unwrap().count(), 4);
         }
+    }
+
+    #[test]
+    fn static_pods_and_profiles_neither_prevent_a_claim_nor_are_deleted() {
+        let (root, supplied) =
+            (tempfile::tempdir().unwrap(), ["agent/manifests/a.yaml", "agent/seccomp/a.json"]);
+        let dir = root.path();
+        create(dir, &supplied);
+        fs::create_dir_all(dir.join("agent/volumes/lost+found")).unwrap();
+        claim_for_agent(&config(dir)).unwrap();
+        create(dir, &["agent/format", "agent/pods/a/state"]);
+        clear(&config(dir), Role::Agent).unwrap();
+        assert_eq!(supplied.map(|name| dir.join(name).exists()), [true; 2]);
+        assert_eq!(fs::read_dir(dir.join("agent")).unwrap().count(), 2);
+    }
+
+    #[test]
+    fn a_claim_makes_only_the_directory_itself_private() {
+        let root = tempfile::tempdir().unwrap();
+        claim_for_agent(&config(&root.path().join("data/node"))).unwrap();
+        let mode = |name: &str| fs::metadata(root.path().join(name)).unwrap().mode() & 0o777;
+        assert_eq!(["data", "data/node"].map(mode), [0o755, 0o700]);
     }
 
     #[test]

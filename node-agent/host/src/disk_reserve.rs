@@ -87,11 +87,9 @@ fn apply(data_dir: &Path, step: Step) {
 
 /// The file gets its name when it has its space.
 fn take(path: &Path) -> io::Result<()> {
-    let fresh = path.with_extension("new");
-    match fallocate(fs::File::create(&fresh)?, FallocateFlags::empty(), 0, BYTES) {
-        Ok(()) => fs::rename(fresh, path),
-        Err(error) => fs::remove_file(fresh).and(Err(error.into())),
-    }
+    let writer = durable_file::Options::new().no_sync().create(path)?;
+    fallocate(writer.file(), FallocateFlags::empty(), 0, BYTES)?;
+    writer.commit()
 }
 
 fn free_bytes(directory: &Path) -> io::Result<u64> {

@@ -6,7 +6,6 @@ use std::{
     collections::BTreeMap,
     fs,
     net::{IpAddr, SocketAddr, TcpStream},
-    os::unix::fs::{PermissionsExt as _, chown},
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -17,7 +16,6 @@ use operations::{
         self, Key, Location, Source,
         restore::{self, Archive, Member},
     },
-    files::write_private,
     join::address,
 };
 use serde_json::{Map, Value};
@@ -272,14 +270,9 @@ fn put_back(path: &Path, content: &[u8], progress: &dyn Fn(&str)) -> Result<(), 
         }
         return Ok(());
     }
-    let missing: Vec<&Path> = path.ancestors().skip(1).take_while(|dir| !dir.exists()).collect();
-    write_private(path, content)?;
-    chown(path, None, Some(SERVER_USER)).map_err(failed("change the group of", path))?;
-    for (path, mode) in missing.into_iter().map(|dir| (dir, 0o755)).chain([(path, 0o640)]) {
-        fs::set_permissions(path, fs::Permissions::from_mode(mode))
-            .map_err(failed("change the mode of", path))?;
-    }
-    Ok(())
+    crate::data_dir::make_public_parents(path)?;
+    let options = durable_file::Options::new().mode(0o640).owner(None, Some(SERVER_USER));
+    Ok(options.write(path, content).map_err(failed("write", path))?)
 }
 
 #[cfg(test)]

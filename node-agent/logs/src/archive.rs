@@ -283,19 +283,20 @@ impl Archive {
     /// The link goes only when the compressed file is on disk under its name (invariant L2).
     fn compress(&self, pod: &str, name: &Name, stop: &CancellationToken) -> io::Result<()> {
         let kept = self.root.join(pod);
-        let (raw, temporary) = (kept.join(format!("{name}.log")), kept.join(format!("{name}.{TEMPORARY}")));
-        let replace = |(bytes, disk_bytes): (u64, u64)| -> io::Result<()> {
+        let raw = kept.join(format!("{name}.log"));
+        // The file and the directory are synced separately, outside the lock.
+        let writer = durable_file::Options::new().no_sync().create(&raw)?;
+        let (bytes, disk_bytes) = segment::compress(&raw, writer.file(), stop)?;
+        {
             let mut pods = self.pods.lock();
             let segment = pods.get_mut(pod).and_then(|pod| pod.segments.get_mut(name));
             let segment =
                 segment.filter(|segment| segment.state == State::Ended).ok_or(io::ErrorKind::NotFound)?;
             let compressed = Segment { bytes, state: State::Compressed { disk_bytes }, ..*segment };
-            fs::rename(&temporary, path(&kept, name, &compressed))?;
+            writer.commit_as(&path(&kept, name, &compressed))?;
             *segment = compressed;
-            Ok(())
-        };
-        segment::compress(&raw, &temporary, stop).and_then(replace).inspect_err(|_| remove(&temporary))?;
-        File::open(&kept)?.sync_all()?;
+        }
+        durable_file::sync_directory(&kept)?;
         fs::remove_file(raw)
     }
 
@@ -459,8 +460,6 @@ fn read_json<T: serde::de::DeserializeOwned>(file: &Path) -> Option<T> {
 }
 
 fn write_json(file: &Path, value: &impl serde::Serialize) -> io::Result<()> {
-    let temporary = file.with_extension(TEMPORARY);
     create_dir(file.parent().unwrap_or(file))?;
-    fs::write(&temporary, serde_json::to_vec(value)?)?;
-    fs::rename(temporary, file)
+    durable_file::Options::new().no_sync().write(file, serde_json::to_vec(value)?)
 }

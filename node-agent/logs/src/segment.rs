@@ -57,8 +57,8 @@ impl fmt::Display for Name {
 }
 
 /// Writes the compressed form of a log, durably, with the log's time of modification. Answers the sizes before and after.
-pub fn compress(from: &Path, to: &Path, stop: &CancellationToken) -> io::Result<(u64, u64)> {
-    let (source, mut target) = (File::open(from)?, File::create(to)?);
+pub fn compress(from: &Path, mut target: &File, stop: &CancellationToken) -> io::Result<(u64, u64)> {
+    let source = File::open(from)?;
     let mut compressor = zstd::bulk::Compressor::new(COMPRESSION_LEVEL)?;
     compressor.include_checksum(true)?;
     let (mut block, mut bytes) = (Vec::new(), 0);

@@ -105,8 +105,8 @@ async fn allow_delay(period: Duration) -> io::Result<()> {
     if let Some(folder) = std::path::Path::new(SETTINGS).parent() {
         fs::create_dir_all(folder)?;
     }
-    fs::write(
-        SETTINGS,
+    durable_file::Options::new().mode(0o644).write(
+        SETTINGS.as_ref(),
         format!("# Time for pods to end.\n[Login]\nInhibitDelayMaxSec={}\n", period.as_secs()),
     )?;
     let reload = ["kill", "--signal=HUP", "systemd-logind.service"];

@@ -72,12 +72,12 @@ impl Record {
         serde_json::from_slice(&fs::read(pod_dir.join("resources.json")).ok()?).ok()
     }
 
-    /// Writes it.
+    /// Writes it without syncing: no container outlives a power failure.
     pub fn save(&self, pod_dir: &Path) -> io::Result<()> {
         fs::create_dir_all(pod_dir)?;
-        let (path, aside) = (pod_dir.join("resources.json"), pod_dir.join("resources.json.new"));
-        fs::write(&aside, serde_json::to_vec(self)?)?;
-        fs::rename(aside, path)
+        durable_file::Options::new()
+            .no_sync()
+            .write(&pod_dir.join("resources.json"), serde_json::to_vec(self)?)
     }
 }
 

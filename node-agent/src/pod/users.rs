@@ -3,12 +3,7 @@
 //! Each such pod has a range that no other pod has. It is written into the pod's directory, in upstream's format, and belongs to the pod as long as
 //! that directory is there: longer than anything of the pod runs. What is written is all that is known, so a restart of the agent forgets nothing.
 
-use std::{
-    collections::BTreeSet,
-    fs,
-    io::{self, Write},
-    path::Path,
-};
+use std::{collections::BTreeSet, fs, io, path::Path};
 
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
@@ -107,12 +102,7 @@ fn read(pod_dir: &Path) -> io::Result<Option<u32>> {
 fn write(pod_dir: &Path, range: u32) -> io::Result<()> {
     let ids = vec![Mapping::of(range)];
     let text = serde_json::to_vec(&Mappings { uid_mappings: ids.clone(), gid_mappings: ids })?;
-    let aside = pod_dir.join(format!("{FILE}.new"));
-    let mut file = fs::File::create(&aside)?;
-    file.write_all(&text)?;
-    file.sync_all()?;
-    fs::rename(aside, pod_dir.join(FILE))?;
-    fs::File::open(pod_dir)?.sync_all()
+    durable_file::write(&pod_dir.join(FILE), text)
 }
 
 #[cfg(test)]

@@ -202,7 +202,6 @@ impl Directory {
             bytes += size;
             files.push(Part { name, size, sha256, place });
         }
-        sync_directory(&self.root.join("files"))?;
         let Origin { cluster_id, member_id, made_unix_ms } = origin;
         let (revision, compacted) = (revisions.current, revisions.compacted);
         let manifest =
@@ -238,7 +237,8 @@ impl Directory {
     fn copy(&self, from: &Path, ends: &dyn Fn() -> bool) -> Result<String, Error> {
         let draft_path = self.root.join("files").join("copy");
         let mut source = File::open(from).map_err(Error::file("open", from))?;
-        let mut file = private_files::create_file(&draft_path).map_err(Error::file("create", &draft_path))?;
+        let mut file =
+            durable_file::Options::new().create(&draft_path).map_err(Error::file("create", &draft_path))?;
         let mut digest = Sha256::new();
         let mut buffer = vec![0; BACKUP_COPY_BYTES];
         loop {
@@ -252,10 +252,9 @@ impl Directory {
             digest.update(&buffer[..count]);
             file.write_all(&buffer[..count]).map_err(Error::file("write", &draft_path))?;
         }
-        file.sync_all().map_err(Error::file("sync", &draft_path))?;
         let sha256 = hex(&digest.finalize());
         let path = self.file_path(&sha256);
-        fs::rename(&draft_path, &path).map_err(Error::file("name", &path))?;
+        file.commit_as(&path).map_err(Error::file("write", &path))?;
         Ok(sha256)
     }
 

@@ -1,7 +1,7 @@
 //! Writes images into files, and checks them. A file gets its name only once it is complete and on disk.
 
-use std::fs::{self, File};
-use std::io::{self, BufReader, BufWriter, Read, Write};
+use std::fs::File;
+use std::io::{BufReader, Read, Write};
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
@@ -12,57 +12,33 @@ use crate::engine::Reader;
 use crate::limits::IMAGE_CHUNK_BYTES;
 use crate::mvcc::hash::Content;
 use crate::mvcc::{layout, meta};
-use crate::private_files;
 
-/// A file that appears under its name when it is complete and durable, and not before.
+/// A [`durable_file::Writer`] whose errors name the file.
 pub struct Draft {
-    file: Option<BufWriter<File>>,
-    draft: PathBuf,
+    writer: durable_file::Writer,
     path: PathBuf,
 }
 
 impl Draft {
     /// Starts a file. What stands under the name is replaced at the end.
     pub fn create(path: &Path) -> Result<Self, Error> {
-        let mut name = path.file_name().unwrap_or_default().to_owned();
-        name.push(".part");
-        let draft = path.with_file_name(name);
-        let file = private_files::create_file(&draft).map_err(Error::file("create", &draft))?;
-        let file = Some(BufWriter::with_capacity(IMAGE_CHUNK_BYTES, file));
-        Ok(Self { file, draft, path: path.to_owned() })
+        let writer = durable_file::Options::new().create(path).map_err(Error::file("create", path))?;
+        Ok(Self { writer, path: path.to_owned() })
     }
 
     /// Adds bytes.
     pub fn write(&mut self, bytes: &[u8]) -> Result<(), Error> {
-        let Some(file) = &mut self.file else { return Ok(()) };
-        file.write_all(bytes).map_err(Error::file("write", &self.draft))
+        self.writer.write_all(bytes).map_err(Error::file("write", &self.path))
+    }
+
+    /// Where the contents can be verified before [`finish`](Self::finish).
+    pub fn temporary_path(&self) -> &Path {
+        self.writer.temporary_path()
     }
 
     /// Makes the file durable and gives it its name.
-    pub fn finish(mut self) -> Result<(), Error> {
-        let failed = Error::file("write", &self.draft);
-        let Some(file) = self.file.take() else { return Ok(()) };
-        let synced =
-            file.into_inner().map_err(io::IntoInnerError::into_error).and_then(|file| file.sync_all());
-        if let Err(error) = synced {
-            self.discard();
-            return Err(failed(error));
-        }
-        rename(&self.draft, &self.path)
-    }
-
-    fn discard(&self) {
-        if let Err(error) = fs::remove_file(&self.draft) {
-            tracing::info!(path = %self.draft.display(), %error, "an unfinished file remains");
-        }
-    }
-}
-
-impl Drop for Draft {
-    fn drop(&mut self) {
-        if self.file.take().is_some() {
-            self.discard();
-        }
+    pub fn finish(self) -> Result<(), Error> {
+        self.writer.commit().map_err(Error::file("write", &self.path))
     }
 }
 
@@ -73,13 +49,12 @@ pub(super) fn parent(path: &Path) -> &Path {
 
 /// Makes the names in a directory durable.
 pub(super) fn sync_directory(path: &Path) -> Result<(), Error> {
-    File::open(path).and_then(|directory| directory.sync_all()).map_err(Error::file("sync", path))
+    durable_file::sync_directory(path).map_err(Error::file("sync", path))
 }
 
 /// Gives a durable file another name in the same directory, and returns when that is durable, too.
 pub fn rename(from: &Path, to: &Path) -> Result<(), Error> {
-    fs::rename(from, to).map_err(Error::file("name", to))?;
-    sync_directory(parent(to))
+    durable_file::rename(from, to).map_err(Error::file("name", to))
 }
 
 /// Writes the image of what a reader sees into a file.

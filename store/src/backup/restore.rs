@@ -109,8 +109,7 @@ pub fn run(plan: &Plan) -> Result<Restored, Error> {
     let restored = write(plan, &seen, at, &draft)?;
     sync_directory(&draft)?;
     drop(lock);
-    fs::rename(&draft, &data_dir).map_err(Error::file("name", &data_dir))?;
-    sync_directory(parent(&data_dir))?;
+    file::rename(&draft, &data_dir)?;
     Ok(restored)
 }
 

@@ -3,7 +3,7 @@
 //! A damaged member must not vote, lead or answer clients, not even after a restart. So it writes down what it found
 //! before it stops.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, Write};
 use std::path::Path;
 use std::time::SystemTime;
@@ -74,11 +74,12 @@ fn of_engine_error(error: &engine::Error) -> Option<String> {
     error.is_corruption().then(|| format!("{error}: {}", error.source))
 }
 
+/// Writes in place, not atomically: on a full disk an empty file must remain, because it still marks the member.
 fn write(path: &Path, detail: &str) -> io::Result<()> {
     let mut file = private_files::create_file(path)?;
     writeln!(file, "{detail}")?;
     file.sync_all()?;
-    File::open(path.parent().unwrap_or(Path::new(".")))?.sync_all()
+    durable_file::sync_directory(path.parent().unwrap_or(Path::new(".")))
 }
 
 #[cfg(test)]

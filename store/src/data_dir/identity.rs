@@ -5,14 +5,11 @@
 //! from the cluster. Either way the ids are written into the data directory, and do not change afterwards.
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::{self, Write};
+use std::io;
 use std::path::Path;
 
 use raft::{Member, MemberId};
 use serde::{Deserialize, Serialize};
-
-use crate::private_files;
 
 pub(super) const FILE: &str = "member.json";
 
@@ -57,13 +54,7 @@ pub fn write(directory: &Path, identity: Identity, cluster_token: &str) -> io::R
     let Identity { id, cluster_id } = identity;
     let record =
         Record { format: crate::mvcc::meta::FORMAT, id, cluster_id, cluster_token: cluster_token.to_owned() };
-    let path = directory.join(FILE);
-    let draft = path.with_extension("new");
-    let mut file = private_files::create_file(&draft)?;
-    file.write_all(&serde_json::to_vec_pretty(&record)?)?;
-    file.sync_all()?;
-    std::fs::rename(&draft, path)?;
-    File::open(directory)?.sync_all()
+    durable_file::write(&directory.join(FILE), serde_json::to_vec_pretty(&record)?)
 }
 
 /// Whether a member has used the directory before.

@@ -5,10 +5,8 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::io::{self, Write};
+use std::io;
 use std::path::Path;
-
-use crate::private_files;
 
 const FILE: &str = "others.json";
 
@@ -20,11 +18,7 @@ pub fn read(directory: &Path) -> BTreeSet<String> {
 
 /// Writes the URLs down.
 pub fn write(directory: &Path, urls: &BTreeSet<String>) -> io::Result<()> {
-    let (path, draft) = (directory.join(FILE), directory.join(FILE).with_extension("new"));
-    let mut file = private_files::create_file(&draft)?;
-    file.write_all(&serde_json::to_vec_pretty(urls)?)?;
-    file.sync_all()?;
-    fs::rename(draft, path)
+    durable_file::write(&directory.join(FILE), serde_json::to_vec_pretty(urls)?)
 }
 
 #[cfg(test)]

@@ -3,10 +3,9 @@
 use std::{
     cmp::Reverse,
     collections::BTreeMap,
-    fs::{self, File},
+    fs::File,
     io::{self, BufRead, BufReader, Read, Write},
     ops::Bound,
-    os::unix::fs::OpenOptionsExt,
     path::Path,
 };
 
@@ -83,17 +82,7 @@ impl Day {
 
     /// Replaces the file. Blocks, but holds the lock only for moments.
     pub fn save(day: &Mutex<Self>, path: &Path) -> io::Result<()> {
-        let new = path.with_extension("new");
-        let saved = Self::write(day, &new).and_then(|()| fs::rename(&new, path));
-        if saved.is_err() {
-            // On a full disk, half a file must not stay.
-            drop(fs::remove_file(&new));
-        }
-        saved
-    }
-
-    fn write(day: &Mutex<Self>, path: &Path) -> io::Result<()> {
-        let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(path)?;
+        let mut file = durable_file::Options::new().create(path)?;
         file.write_all(MAGIC)?;
         for at in 0..2 {
             let mut after = String::new();
@@ -114,7 +103,7 @@ impl Day {
                 file.write_all(&bytes)?;
             }
         }
-        Ok(())
+        file.commit()
     }
 
     /// Takes in a file. Of one that is damaged, what comes before the damage stays.
@@ -243,8 +232,8 @@ mod tests {
         let mut loaded = Day::default();
         loaded.load(&path, START + 9).unwrap();
         assert_eq!(loaded.0[1].series, day.lock().0[1].series);
-        let bytes = fs::read(&path).unwrap();
-        fs::write(&path, &bytes[..bytes.len() - 1]).unwrap();
+        let bytes = std::fs::read(&path).unwrap();
+        std::fs::write(&path, &bytes[..bytes.len() - 1]).unwrap();
         let mut loaded = Day::default();
         loaded.load(&path, START + 9).unwrap_err();
         assert_eq!(loaded.0[1].series.len(), count - 1);

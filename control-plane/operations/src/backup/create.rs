@@ -93,10 +93,7 @@ impl Job {
     /// All files among the shared keys. A backup without one of them is none.
     fn keys(&self) -> Result<BTreeMap<PathBuf, String>, Error> {
         let mut keys = BTreeMap::new();
-        let mut paths = files_below(&self.pki_dir, DEPTH_MAX)?;
-        // These are still being written.
-        paths.retain(|path| path.extension().is_none_or(|suffix| suffix != "new"));
-        for path in paths {
+        for path in files_below(&self.pki_dir, DEPTH_MAX)? {
             let content = read(&path)?;
             keys.insert(
                 path.strip_prefix(&self.pki_dir).unwrap_or(&path).to_owned(),

@@ -157,15 +157,10 @@ impl Location {
         match &self.kind {
             Kind::Directory(dir) => {
                 make_dir(dir)?;
-                // This server may have been killed while it wrote one.
-                for (name, _) in files_in(dir)? {
-                    let draft = name.strip_suffix(".part").and_then(|name| Entry::parse(name, 0));
-                    if draft.is_some_and(|draft| draft.has_same_origin(entry)) {
-                        self.delete(&name)?;
-                    }
-                }
+                // This first frees the space of interrupted backups.
+                let draft = Draft::create(&dir.join(&entry.name))?;
                 check_room(dir, bytes)?;
-                Ok(Writer::File(Draft::create(&dir.join(&entry.name))?, dir.clone()))
+                Ok(Writer::File(draft, dir.clone()))
             }
             Kind::S3(bucket, prefix) => {
                 Ok(Writer::Object(Upload::begin(bucket.clone(), format!("{prefix}{}", entry.name), bytes)?))

@@ -122,8 +122,7 @@ impl Pending {
     /// Has the server delete the Node with this name at its first start. A new machine that has the name of a lost one cannot join otherwise.
     pub fn replace_node(&self, name: &str) -> Result<(), Error> {
         let store = self.data_dir.join("store");
-        write_private(&store.join(NODE_MARKER), name.as_bytes())?;
-        Ok(sync(&store)?)
+        Ok(write_private(&store.join(NODE_MARKER), name.as_bytes())?)
     }
 
     /// Keeps the data, and lets a server start on it.
@@ -245,7 +244,6 @@ fn make_store(snapshot: &Path, dir: &Path, member: Member, token: &str, from: &s
     })?;
     write_private(&dir.join(super::volumes::MARKER), b"")?;
     write_private(&dir.join(MARKER), from.as_bytes())?;
-    sync(dir)?;
     Ok(header)
 }
 
@@ -305,7 +303,7 @@ fn lock(path: &Path) -> Result<File, Error> {
 }
 
 fn sync(dir: &Path) -> Result<(), crate::files::FileError> {
-    File::open(dir).and_then(|dir| dir.sync_all()).map_err(failed("sync", dir))
+    durable_file::sync_directory(dir).map_err(failed("sync", dir))
 }
 
 fn remove(dir: &Path) -> Result<(), Error> {

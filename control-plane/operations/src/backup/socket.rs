@@ -3,12 +3,7 @@
 //! It is in a directory that only the server's user may enter, who can read the store and the keys anyway. A client sends one byte. The
 //! answer to `b` is the result of a backup as JSON. The answer to `s` is a snapshot of the store, whose checksums show if it breaks off.
 
-use std::{
-    fs, io,
-    path::{Path, PathBuf},
-    sync::Arc,
-    time::Duration,
-};
+use std::{fs, io, path::Path, sync::Arc, time::Duration};
 
 use async_recursion::async_recursion as boxed;
 use futures::StreamExt as _;
@@ -60,19 +55,15 @@ pub async fn now(data_dir: &Path) -> Result<Made, Error> {
 #[boxed]
 pub async fn save_snapshot(data_dir: &Path, path: &Path) -> Result<Header, Error> {
     let mut stream = ask(data_dir, SNAPSHOT).await?;
-    let mut received = path.as_os_str().to_owned();
-    received.push(".received");
-    let received = PathBuf::from(received);
-    let (mut draft, mut buffer) = (Draft::create(&received)?, vec![0; 1 << 18]);
+    let (mut draft, mut buffer) = (Draft::create(path)?, vec![0; 1 << 18]);
     loop {
         match within(SERVER_TIMEOUT, stream.read(&mut buffer)).await.map_err(unreachable(data_dir))? {
             0 => break,
             count => draft.write(&buffer[..count])?,
         }
     }
+    let header = file::verify(draft.temporary_path(), |_, _| Ok(()))?;
     draft.finish()?;
-    let header = file::verify(&received, |_, _| Ok(())).inspect_err(|_| drop(fs::remove_file(&received)))?;
-    file::rename(&received, path)?;
     Ok(header)
 }
 

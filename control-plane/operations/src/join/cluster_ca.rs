@@ -55,7 +55,7 @@ impl Announcement {
             Error, read,
             signing::{self, Usage},
         };
-        use crate::files::{FileError, write_private};
+        use crate::files::write_private;
 
         let current = read(&options.ca)?.unwrap_or_default();
         if self.trusted != current {
@@ -81,12 +81,6 @@ impl Announcement {
             if usage == Usage::Serving && chain != certificate {
                 write_private(path, chain.as_bytes())?;
             }
-        }
-        // A power cut after the confirmation must not bring back files that the servers will refuse.
-        for file in [&options.ca, &options.client_certificate, &options.server_certificate] {
-            let path = crate::files::resolve(file).with_file_name("");
-            let synced = std::fs::File::open(&path).and_then(|dir| dir.sync_all());
-            synced.map_err(|source| FileError { action: "sync", path, source })?;
         }
         reconnect()?;
         if !self.signer.is_empty() && self.signer != self.trusted {

@@ -139,11 +139,10 @@ pub(super) fn write(dir: &Path, base: u64, phases: &[Phase]) -> Result<(), Statu
         for (name, text) in phase.iter().filter(|(name, _)| Pki::FILES.contains(&name.as_str())) {
             write_private(&dir.join(name), text.as_bytes()).map_err(internal)?;
         }
-        // After a power cut the generation must not claim files that were lost.
-        directory.sync_all().map_err(|source| failed("sync", source))?;
+        // After a power cut the generation must not claim files that were lost, so it is written last.
         write_private(&dir.join("generation"), format!("{number}\n").as_bytes()).map_err(internal)?;
     }
-    directory.sync_all().map_err(|source| failed("sync", source))
+    Ok(())
 }
 
 /// Encrypts phases for the store, whose snapshots and history must not reveal keys. Returns nonce and ciphertext in Base64.

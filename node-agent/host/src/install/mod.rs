@@ -157,31 +157,21 @@ pub fn write(settings: &Config) -> Result<Config, Error> {
         write_private(file, text.as_bytes())?;
     }
     let unit = Path::new(UNIT_DIR).join(UNIT);
-    write_private(&unit, UNIT_TEXT.as_bytes())?;
-    set_mode(&unit, 0o644)?;
+    durable_file::Options::new().mode(0o644).write(&unit, UNIT_TEXT).map_err(failed("write", &unit))?;
     systemctl(&["daemon-reload"])?;
     Ok(config)
 }
 
 /// Replaces the installed binary atomically: it may be running.
 pub fn place_binary(from: &Path) -> Result<(), Error> {
-    let (to, new) = (Path::new(BINARY), format!("{BINARY}.new"));
+    let to = Path::new(BINARY);
     if is_same_file(from, to) {
         return Ok(());
     }
     if let Some(dir) = to.parent().filter(|dir| !dir.exists()) {
         make_public_dir(dir)?;
     }
-    let copied = fs::copy(from, &new).and_then(|_| fs::File::open(&new)?.sync_all());
-    if copied.is_err() {
-        // The disk may be full, and should not stay so.
-        let _ = fs::remove_file(&new);
-    }
-    copied.map_err(failed("copy the binary to", &new))?;
-    set_mode(Path::new(&new), 0o755)?;
-    // After a power cut a finalized upgrade must not find the old binary.
-    let synced = |()| to.parent().map_or(Ok(()), |dir| fs::File::open(dir)?.sync_all());
-    Ok(fs::rename(&new, to).and_then(synced).map_err(failed("replace", to))?)
+    Ok(durable_file::Options::new().mode(0o755).copy(from, to).map_err(failed("copy the binary to", to))?)
 }
 
 /// Whether the running binary has the same contents as the installed one.

@@ -61,7 +61,7 @@ pub async fn import(nodes: &Nodes, file: &Path) -> Result<Vec<String>, Error> {
     state::make_dir(&nodes.archives)?;
     let names = names_in(&nodes.archives.with_file_name("importing"), file)?;
     crate::data_dir::record_import(&nodes.archives, name.as_ref())?;
-    let copied = std::fs::copy(file, nodes.archives.join(name));
+    let copied = durable_file::Options::new().copy(file, &nodes.archives.join(name));
     copied.map_err(|source| Error::File { action: "copy", path: file.to_owned(), source })?;
     let deadline = Instant::now() + IMPORT_TIMEOUT;
     for (node, dir) in &nodes.running {

@@ -38,11 +38,6 @@ pub(super) fn make_directory() -> Result<(), Error> {
     Ok(made.map_err(failed("make directory", DIRECTORY))?)
 }
 
-/// Makes the directory's entries survive a power cut.
-pub(super) fn sync_directory() -> Result<(), Error> {
-    Ok(File::open(DIRECTORY).and_then(|directory| directory.sync_all()).map_err(failed("sync", DIRECTORY))?)
-}
-
 /// The SHA-256 of a file. It is computed on another thread, because the supervisor must go on meanwhile.
 pub(super) async fn sha256(path: &Path) -> Result<String, Error> {
     let file = path.to_owned();
@@ -135,8 +130,7 @@ impl Partial {
         self.make_executable()?;
         File::open(&self.0).and_then(|file| file.sync_all()).map_err(failed("sync", &self.0))?;
         let path = path(spec)?;
-        fs::rename(&self.0, &path).map_err(failed("write", &path))?;
-        sync_directory()
+        Ok(durable_file::rename(&self.0, &path).map_err(failed("write", &path))?)
     }
 }
 

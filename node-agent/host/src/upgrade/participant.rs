@@ -178,7 +178,6 @@ impl Participant {
         if !is_over && is_finalized() {
             binary::make_directory()?;
             write_private(&pending_file(), b"")?;
-            binary::sync_directory()?;
         }
         let state = self.report_on(&instruction).map(|report| report.state);
         match record::next(state, instruction.target) {

@@ -30,8 +30,7 @@ impl Record {
 
     pub(super) fn write(&self, role: Role) -> Result<(), Error> {
         binary::make_directory()?;
-        write_private(&path(role), serde_json::json!(self).to_string().as_bytes())?;
-        binary::sync_directory()
+        Ok(write_private(&path(role), serde_json::json!(self).to_string().as_bytes())?)
     }
 
     pub(super) fn remove(role: Role) -> Result<(), Error> {

@@ -139,10 +139,8 @@ impl Plugins {
     fn remember(&self, id: &str, cache: &Path, result: &Value) -> Result<()> {
         let path = cache.join(id);
         let document = json!({"list": self.list, "arguments": self.arguments, "result": result}).to_string();
-        let temporary = cache.join(format!(".{id}"));
-        fs::write(&temporary, document)
-            .and_then(|()| fs::rename(&temporary, &path))
-            .map_err(Error::file("writing", path))
+        // A reboot removes the network namespace that this describes.
+        durable_file::Options::new().no_sync().write(&path, document).map_err(Error::file("writing", path))
     }
 
     async fn call(

@@ -283,14 +283,13 @@ fn descriptor(media_type: &str, bytes: &[u8]) -> Descriptor {
 }
 
 fn write_archive(path: &Path, files: &[(String, Vec<u8>)]) -> io::Result<()> {
-    let temporary = path.with_extension("partial");
-    let mut builder = tar::Builder::new(io::BufWriter::new(File::create(&temporary)?));
+    let mut builder =
+        tar::Builder::new(io::BufWriter::new(durable_file::Options::new().mode(0o644).create(path)?));
     for (name, bytes) in files {
         let mut header = header(tar::EntryType::Regular, 0o644, bytes.len() as u64);
         builder.append_data(&mut header, name, bytes.as_slice())?;
     }
-    builder.into_inner()?.flush()?;
-    fs::rename(temporary, path)
+    builder.into_inner()?.into_inner()?.commit()
 }
 
 fn gzip(bytes: &[u8]) -> io::Result<Vec<u8>> {

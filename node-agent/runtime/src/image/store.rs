@@ -31,7 +31,7 @@ use super::reference::{Reference, is_digest};
 use super::unpack;
 use crate::error::{Error, Result};
 use crate::limits::{IMAGE_LAYERS_MAX, LAYER_ORIGINS_MAX};
-use crate::sys::files::{self, Durability};
+use crate::sys::files;
 
 /// One image.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -326,7 +326,7 @@ impl Store {
     fn save_document(&self, bytes: &[u8]) -> Result<String> {
         let digest = digest_of(bytes);
         let path = self.root.join("documents").join(digest.trim_start_matches("sha256:"));
-        files::write_atomic(&path, bytes, Durability::Machine)?;
+        durable_file::write(&path, bytes).map_err(Error::file("writing", &path))?;
         Ok(digest)
     }
 

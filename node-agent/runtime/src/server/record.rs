@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, Result};
 use crate::spec::user::User;
-use crate::sys::files::{self, Durability};
+use crate::sys::files;
 
 /// Directory of a container with the `VOLUME`s of its image.
 pub const ANONYMOUS_VOLUMES: &str = "anonymous";
@@ -71,7 +71,7 @@ pub struct ContainerRecord {
 
 /// Writes configuration and record, the record last.
 pub fn save(directory: &Path, config: &impl Message, record: &impl Serialize) -> Result<()> {
-    files::write_atomic(&directory.join("config.pb"), &config.encode_to_vec(), Durability::Process)?;
+    files::write_atomic(&directory.join("config.pb"), &config.encode_to_vec())?;
     update(directory, record)
 }
 
@@ -82,7 +82,7 @@ pub fn update(directory: &Path, record: &impl Serialize) -> Result<()> {
 
 /// Notes a sandbox's cgroup before that is created, so that it is removed even if the record is never written.
 pub fn save_cgroup(directory: &Path, group: &str) -> Result<()> {
-    files::write_atomic(&directory.join("cgroup"), group.as_bytes(), Durability::Process)
+    files::write_atomic(&directory.join("cgroup"), group.as_bytes())
 }
 
 /// Reads it; empty if the making of the sandbox did not get so far.
@@ -92,7 +92,7 @@ pub fn load_cgroup(directory: &Path) -> String {
 
 /// Writes the limits that a container got while it ran.
 pub fn save_resources(directory: &Path, resources: &LinuxContainerResources) -> Result<()> {
-    files::write_atomic(&directory.join("resources.pb"), &resources.encode_to_vec(), Durability::Process)
+    files::write_atomic(&directory.join("resources.pb"), &resources.encode_to_vec())
 }
 
 /// Reads them; `None` if they were never changed.

@@ -1,9 +1,9 @@
 //! Files that survive a crash: written aside, then renamed over the old ones.
 
 use std::fs;
-use std::io::{ErrorKind, Write};
+use std::io::ErrorKind;
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
 use rustix::fs::{AtFlags, Dir, Mode, OFlags, open, openat, renameat, unlinkat};
@@ -23,44 +23,22 @@ pub fn create_private_dir(path: &Path) -> Result<()> {
         .map_err(Error::file("creating directory", path))
 }
 
-/// Whether bytes must be on disk before anyone is told.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Durability {
-    /// Survives the death of this process. For what means nothing after a reboot, when every container is gone.
-    Process,
-    /// Survives a power cut.
-    Machine,
-}
-
-/// Replaces the file at once: a reader sees the old bytes or the new ones, whatever happens in between. Only root reads it: the environment of a
-/// container may hold secrets.
-pub fn write_atomic(path: &Path, bytes: &[u8], durability: Durability) -> Result<()> {
-    let temporary = path.with_extension(format!("tmp{}", std::process::id()));
-    let created = fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(&temporary);
-    let result = created.and_then(|mut file| {
-        file.write_all(bytes)?;
-        if durability == Durability::Machine {
-            file.sync_data()?;
-        }
-        fs::rename(&temporary, path)
-    });
-    if result.is_err() {
-        // The write already failed; the leftover is overwritten by the next attempt if this fails too.
-        let _ = fs::remove_file(&temporary);
-    }
-    result.map_err(Error::file("writing", path))
+/// Replaces a file without syncing it, for state that is meaningless after a reboot, when every container is gone. Only root can read it:
+/// the environment of a container may hold secrets.
+pub fn write_atomic(path: &Path, bytes: &[u8]) -> Result<()> {
+    durable_file::Options::new().no_sync().write(path, bytes).map_err(Error::file("writing", path))
 }
 
 /// [`write_atomic`] of a JSON document that a reboot may take.
 pub fn write_json<T: Serialize>(path: &Path, value: &T) -> Result<()> {
     let bytes = serde_json::to_vec(value).map_err(Error::parse(path.display().to_string()))?;
-    write_atomic(path, &bytes, Durability::Process)
+    write_atomic(path, &bytes)
 }
 
-/// [`write_atomic`] of a JSON document that a reboot must not take.
+/// Writes a JSON document that must survive a power failure.
 pub fn write_json_durable<T: Serialize>(path: &Path, value: &T) -> Result<()> {
     let bytes = serde_json::to_vec(value).map_err(Error::parse(path.display().to_string()))?;
-    write_atomic(path, &bytes, Durability::Machine)
+    durable_file::write(path, bytes).map_err(Error::file("writing", path))
 }
 
 /// Reads a JSON document.

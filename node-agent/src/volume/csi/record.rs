@@ -16,8 +16,6 @@ use super::{
 };
 
 const FILE: &str = "vol_data.json";
-/// The same while it is written.
-const NEXT: &str = "vol_data.next";
 
 /// A volume that a pod has, or had a moment ago.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -90,15 +88,13 @@ impl Record {
     pub fn save(&self, layout: &Layout, pod_uid: &str) -> io::Result<()> {
         let dir = layout.published(pod_uid).join(&self.name);
         fs::create_dir_all(&dir)?;
-        let next = dir.join(NEXT);
-        fs::write(&next, serde_json::to_vec(self)?)?;
-        fs::rename(next, dir.join(FILE))
+        durable_file::Options::new().mode(0o644).write(&dir.join(FILE), serde_json::to_vec(self)?)
     }
 
     /// Forgets it, with the directory that it was in.
     pub fn remove(&self, layout: &Layout, pod_uid: &str) -> io::Result<()> {
         let dir = layout.published(pod_uid).join(&self.name);
-        gone(fs::remove_file(dir.join(NEXT)))?;
+        durable_file::remove_leftovers(&dir.join(FILE));
         gone(fs::remove_file(dir.join(FILE)))?;
         gone(fs::remove_dir(dir))
     }
@@ -169,6 +165,8 @@ mod tests {
         found.sort_by(|a, b| a.0.cmp(&b.0));
         assert_eq!(found, [("pod-1".into(), record("a")), ("pod-2".into(), record("b"))]);
         assert_eq!(found[0].1.volume().mode, Mode::Block);
+        // A crash during an update must not keep the directory from being removed.
+        fs::write(layout.published("pod-1").join("a/.vol_data.json.0.kontiki.tmp"), "{").unwrap();
         record("a").remove(&layout, "pod-1").unwrap();
         record("a").remove(&layout, "pod-1").unwrap();
         assert!(of_pod(&layout, "pod-1").unwrap().is_empty());

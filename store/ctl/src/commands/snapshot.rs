@@ -215,24 +215,19 @@ async fn save(
         request.metadata_mut().insert(WANTS_IMAGE, MetadataValue::from_static("true"));
     }
     let mut stream = client.snapshot(request).await?.into_inner();
-    let received = beside(path, ".received");
-    let mut draft = Draft::create(&received)?;
+    let mut draft = Draft::create(path)?;
     let mut version = String::new();
     while let Some(piece) = stream.message().await? {
         draft.write(&piece.blob)?;
         version = piece.version;
     }
-    draft.finish()?;
     // A file gets the name that the user has given only after it has been read back and found whole.
-    let verified = match file::is_image(&received)? {
-        true => file::verify(&received, |_, _| Ok(())).map(drop),
-        false => etcd::verify(&received),
-    };
-    if let Err(error) = verified {
-        std::fs::remove_file(&received)?;
-        return Err(error.into());
+    let received = draft.temporary_path();
+    match file::is_image(received)? {
+        true => file::verify(received, |_, _| Ok(())).map(drop)?,
+        false => etcd::verify(received)?,
     }
-    file::rename(&received, path)?;
+    draft.finish()?;
     writeln!(out, "Snapshot saved at {}", path.display())?;
     if !version.is_empty() {
         writeln!(out, "Server version {version}")?;

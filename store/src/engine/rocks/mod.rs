@@ -22,7 +22,7 @@ mod options;
 mod reader;
 
 use std::fs;
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -176,12 +176,7 @@ fn error_of(action: &'static str, source: rocksdb::Error) -> Error {
 }
 
 fn set_current(directory: &Path, name: &str) -> io::Result<()> {
-    let temporary = directory.join("current.new");
-    let mut file = fs::File::create(&temporary)?;
-    file.write_all(name.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(&temporary, directory.join(CURRENT))?;
-    fs::File::open(directory)?.sync_all()
+    durable_file::write(&directory.join(CURRENT), name)
 }
 
 fn remove_leftovers(directory: &Path, current: &str) -> io::Result<()> {

@@ -10,6 +10,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("http-client", &[]),
     ("prometheus-text", &[]),
     ("go-duration", &[]),
+    ("durable-file", &[]),
     ("api", &[]),
     ("key-pair", &[]),
     ("raft", &["proto"]),

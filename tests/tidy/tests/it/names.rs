@@ -1,6 +1,6 @@
 //! Replaceable things are named in one place: which module may name which library.
 
-use tidy::{Source, sources};
+use tidy::{Source, sources, tokens::begins};
 
 struct Rule {
     /// Text that names the library.
@@ -193,6 +193,38 @@ fn libraries_are_named_where_they_may_be() {
     let sources = sources().expect("the sources are readable");
     let faults: Vec<String> = sources.iter().flat_map(faults).collect();
     assert!(faults.is_empty(), "\n{}", faults.join("\n"));
+}
+
+/// Modules that move existing files, directories or links. Renaming a newly written file is the job of `durable_file`.
+const MAY_RENAME: &[&str] = &[
+    "proto/support/durable-file/",
+    // Raft writes through its `Disk` trait, which simulations replace.
+    "raft/src/disk/real.rs",
+    "control-plane/apiserver/src/audit/log.rs",
+    "node-agent/logs/src/archive.rs",
+    "node-agent/runtime/src/image/store.rs",
+    "node-agent/src/gc/logs.rs",
+    "node-agent/src/volume/atomic.rs",
+    "node-agent/src/volume/mod.rs",
+    "store/src/backup/directory.rs",
+    "store/src/data_dir/set_aside.rs",
+    "store/src/engine/rocks/mod.rs",
+];
+
+#[test]
+fn files_are_replaced_only_by_durable_file() {
+    let renames = |source: &Source| {
+        let (tokens, _) = source.tokens();
+        tokens.windows(4).any(|at| begins(at, &["fs", ":", ":", "rename"]) || begins(at, &["NamedTempFile"]))
+    };
+    assert!(renames(&Source { path: "a.rs".into(), text: "std::fs::rename(new, path)".into() }));
+    let is_exempt = |path: &str| path.contains("tests") || MAY_RENAME.iter().any(|of| path.starts_with(of));
+    let sources = sources().expect("the sources are readable").into_iter();
+    let faults: Vec<String> = sources
+        .filter(|source| !is_exempt(&source.path) && renames(source))
+        .map(|source| source.path)
+        .collect();
+    assert!(faults.is_empty(), "use durable_file to replace a file: {faults:?}");
 }
 
 #[test]

@@ -1,0 +1,295 @@
+//! Replaces files atomically and durably.
+//!
+//! The contents go to a temporary file in the target's directory. The file gets its mode and owner, is synced and is
+//! renamed to the target. Then the directory is synced. All functions block.
+//!
+//! ```
+//! # let directory = tempfile::tempdir()?;
+//! # let path = directory.path().join("ca.crt");
+//! kontiki_durable_file::Options::new().mode(0o644).write(&path, b"contents")?;
+//! # Ok::<(), std::io::Error>(())
+//! ```
+//!
+//! 1. A reader sees the old contents or the new ones, also after a crash.
+//! 2. The temporary file has a random name and is created exclusively, so a planted file or link is never written to.
+//!    A symbolic link at the target is replaced, not followed.
+//! 3. A failure before the rename, such as a full disk, leaves the target unchanged and removes the temporary file.
+//! 4. A crash can leave a temporary file, which a later write removes: see [`remove_leftovers`]. Its name starts with
+//!    a dot and ends in `.tmp`, so code that skips hidden files or selects by extension ignores it.
+
+use std::{
+    fs::{self, File, Permissions, TryLockError},
+    io::{self, Write},
+    os::unix::fs::{OpenOptionsExt, PermissionsExt, fchown},
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use rustix::fs::{Mode, OFlags};
+
+const SUFFIX: &str = ".kontiki.tmp";
+const PRIVATE: u32 = 0o600;
+/// Characters of the target's name in a temporary name, which must fit in 255 bytes.
+const NAME_CHARS_MAX: usize = 48;
+/// Idle time before another target's temporary file is removed. Some network file systems hide other hosts' locks.
+const ABANDONED_AFTER: Duration = Duration::from_secs(600);
+
+/// How a file is written.
+#[derive(Clone, Copy, Debug, Default)]
+#[must_use]
+pub struct Options {
+    mode: Option<u32>,
+    uid: Option<u32>,
+    gid: Option<u32>,
+    no_sync: bool,
+}
+
+impl Options {
+    /// The defaults: mode 0600, owned by the current user, synced.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Sets the mode, regardless of the umask.
+    pub fn mode(self, mode: u32) -> Self {
+        Self { mode: Some(mode), ..self }
+    }
+
+    /// Sets the user, the group or both.
+    pub fn owner(self, uid: Option<u32>, gid: Option<u32>) -> Self {
+        Self { uid, gid, ..self }
+    }
+
+    /// Skips both syncs. The write stays atomic if the process dies, but a power failure can lose or truncate the file.
+    pub fn no_sync(self) -> Self {
+        Self { no_sync: true, ..self }
+    }
+
+    /// Creates or replaces a file. Its directory must exist.
+    pub fn write(self, path: &Path, contents: impl AsRef<[u8]>) -> io::Result<()> {
+        let mut writer = self.create(path)?;
+        writer.write_all(contents.as_ref())?;
+        writer.commit()
+    }
+
+    /// Like [`write`](Self::write), with the contents of another file.
+    pub fn copy(self, from: &Path, to: &Path) -> io::Result<()> {
+        let (mut source, mut writer) = (File::open(from)?, self.create(to)?);
+        io::copy(&mut source, &mut writer.file)?;
+        writer.commit()
+    }
+
+    /// The streaming form of [`write`](Self::write).
+    pub fn create(self, path: &Path) -> io::Result<Writer> {
+        // This comes first because leftovers may be what fills the disk.
+        remove_leftovers(path);
+        loop {
+            let temporary =
+                parent(path).join(format!("{}{}{SUFFIX}", prefix(path), uuid::Uuid::new_v4().simple()));
+            let file = File::options().write(true).create_new(true).mode(PRIVATE).open(&temporary)?;
+            let writer = Writer { file, temporary, target: path.to_owned(), options: self };
+            // The lock marks the file as in use. A concurrent writer may have taken it for a leftover just before.
+            if !is_contended(writer.file.try_lock()) && writer.temporary.try_exists()? {
+                return Ok(writer);
+            }
+        }
+    }
+}
+
+/// An unbuffered file that replaces its target on [`commit`](Self::commit). Dropping it discards the contents.
+#[derive(Debug)]
+#[must_use]
+pub struct Writer {
+    file: File,
+    temporary: PathBuf,
+    target: PathBuf,
+    options: Options,
+}
+
+impl Writer {
+    /// The open temporary file.
+    pub fn file(&self) -> &File {
+        &self.file
+    }
+
+    /// Where the contents can be read back before they are committed.
+    pub fn temporary_path(&self) -> &Path {
+        &self.temporary
+    }
+
+    /// Replaces the target. If only the directory sync fails, the new contents are visible but may not be durable.
+    pub fn commit(mut self) -> io::Result<()> {
+        let target = std::mem::take(&mut self.target);
+        self.commit_as(&target)
+    }
+
+    /// Commits to another path in the same directory, for names that depend on the contents.
+    pub fn commit_as(self, target: &Path) -> io::Result<()> {
+        let Options { mode, uid, gid, no_sync } = self.options;
+        if uid.is_some() || gid.is_some() {
+            fchown(&self.file, uid, gid)?;
+        }
+        if let Some(mode) = mode {
+            self.file.set_permissions(Permissions::from_mode(mode))?;
+        }
+        if !no_sync {
+            self.file.sync_all()?;
+        }
+        fs::rename(&self.temporary, target)?;
+        // A binary cannot be executed while it is open for writing.
+        drop(self);
+        if no_sync { Ok(()) } else { sync_directory(parent(target)) }
+    }
+}
+
+impl Write for Writer {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.file.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Drop for Writer {
+    fn drop(&mut self) {
+        // After a commit the name no longer exists.
+        let _ = fs::remove_file(&self.temporary);
+    }
+}
+
+/// Creates or replaces a file with the default [`Options`].
+pub fn write(path: &Path, contents: impl AsRef<[u8]>) -> io::Result<()> {
+    Options::new().write(path, contents)
+}
+
+/// Renames a file or directory that is already synced, and makes the new name durable.
+pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
+    fs::rename(from, to)?;
+    sync_directory(parent(to))
+}
+
+/// Makes the entries of a directory durable.
+pub fn sync_directory(path: &Path) -> io::Result<()> {
+    match File::open(path)?.sync_all() {
+        // Some file systems, such as the shared directories of virtual machines, do not support it.
+        Err(error) if error.kind() == io::ErrorKind::InvalidInput => Ok(()),
+        result => result,
+    }
+}
+
+/// Whether a path names a temporary file of this crate.
+fn is_temporary(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    name.starts_with('.') && name.ends_with(SUFFIX)
+}
+
+/// Removes the temporary files of crashed writers from the directory of `target`: its own at once, and those of other
+/// targets once they are ten minutes old. Every write does this first. Errors are ignored.
+pub fn remove_leftovers(target: &Path) {
+    let prefix = prefix(target);
+    let entries = fs::read_dir(parent(target)).into_iter().flatten().flatten();
+    for entry in entries.filter(|entry| is_temporary(entry.file_name().as_ref())) {
+        let age = entry.metadata().ok().and_then(|metadata| metadata.modified().ok()?.elapsed().ok());
+        // Another user may have planted a link or a FIFO.
+        let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        if (entry.file_name().to_string_lossy().starts_with(&prefix) || age > Some(ABANDONED_AFTER))
+            && let Ok(file) = rustix::fs::open(entry.path(), flags, Mode::empty()).map(File::from)
+            && !is_contended(file.try_lock_shared())
+        {
+            let _ = fs::remove_file(entry.path());
+        }
+    }
+}
+
+/// Any other error means that the file system has no locks, which must not prevent writes.
+fn is_contended(lock: Result<(), TryLockError>) -> bool {
+    matches!(lock, Err(TryLockError::WouldBlock))
+}
+
+/// The start of a target's temporary names.
+fn prefix(target: &Path) -> String {
+    format!(".{:.NAME_CHARS_MAX$}.", target.file_name().unwrap_or_default().to_string_lossy())
+}
+
+fn parent(path: &Path) -> &Path {
+    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{
+        os::unix::fs::{MetadataExt, symlink},
+        time::SystemTime,
+    };
+
+    use super::*;
+
+    fn count(directory: &tempfile::TempDir) -> usize {
+        fs::read_dir(directory).unwrap().count()
+    }
+
+    #[test]
+    fn planted_files_and_links_are_not_written_to() {
+        let directory = tempfile::tempdir().unwrap();
+        let [path, victim] = ["key", "victim"].map(|name| directory.path().join(name));
+        Options::new().mode(0o666).write(&victim, "precious").unwrap();
+        let observed = Options::new().create(&path).unwrap().temporary_path().to_owned();
+        for link in [observed, path.with_extension("part"), path.clone()] {
+            symlink(&victim, link).unwrap();
+        }
+        fs::hard_link(&victim, path.with_extension("new")).unwrap();
+        write(&path, "secret").unwrap();
+        for (path, contents, mode) in [(victim, "precious", 0o666), (path, "secret", 0o600)] {
+            assert_eq!(fs::read_to_string(&path).unwrap(), contents);
+            assert_eq!(fs::symlink_metadata(&path).unwrap().mode() & 0o777, mode);
+        }
+    }
+
+    #[test]
+    fn a_full_disk_leaves_only_the_old_file() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("n".repeat(255));
+        write(&path, "old").unwrap();
+        let mut writer = Options::new().create(&path).unwrap();
+        writer.file = File::options().write(true).open("/dev/full").unwrap();
+        assert_eq!(writer.write_all(b"new").unwrap_err().kind(), io::ErrorKind::StorageFull);
+        assert!(writer.commit().is_err(), "the sync fails, and precedes the rename");
+        assert_eq!((fs::read(&path).unwrap(), count(&directory)), (b"old".to_vec(), 1));
+    }
+
+    #[test]
+    fn a_write_removes_only_abandoned_temporary_files() {
+        let directory = tempfile::tempdir().unwrap();
+        let [path, own, old, recent, foreign] =
+            ["a", ".a.0.kontiki.tmp", ".b.0.kontiki.tmp", ".b.1.kontiki.tmp", ".a.0.tmp"]
+                .map(|name| directory.path().join(name));
+        let active = Options::new().create(&path).unwrap();
+        assert!(is_temporary(active.temporary_path()));
+        let (now, past) = (SystemTime::now(), SystemTime::UNIX_EPOCH);
+        for (path, modified) in [(&own, now), (&old, past), (&recent, now), (&foreign, past)] {
+            File::create(path).unwrap().set_modified(modified).unwrap();
+        }
+        write(&path, "").unwrap();
+        assert_eq!([own, old, recent, foreign].map(|path| path.exists()), [false, false, true, true]);
+        active.commit().unwrap();
+    }
+
+    #[test]
+    fn concurrent_writers_all_succeed() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("state");
+        std::thread::scope(|scope| {
+            for _ in 0..4 {
+                scope.spawn(|| {
+                    for _ in 0..200 {
+                        Options::new().no_sync().write(&path, "complete").unwrap();
+                        assert_eq!(fs::read(&path).unwrap(), b"complete");
+                    }
+                });
+            }
+        });
+        assert_eq!(count(&directory), 1);
+    }
+}
