@@ -1,7 +1,8 @@
 //! `kontiki encryption`
 
 use clap::{Args, Subcommand};
-use host::{local::encryption, program};
+use host::program;
+use operations::encryption;
 use store_ctl::Table;
 
 use crate::location::Location;

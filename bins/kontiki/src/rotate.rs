@@ -1,10 +1,8 @@
 //! `kontiki rotate`
 
 use clap::{Args, Subcommand};
-use host::{
-    program,
-    rotate::{self, Key, Request},
-};
+use host::{program, rotate};
+use operations::rotation::{Key, Request, administrator};
 
 use crate::location::Location;
 
@@ -50,7 +48,7 @@ impl Rotate {
             Command::EncryptionKey => (Key::EncryptionKey, Vec::new(), false),
         };
         let request = Request { key, may_begin: true, skipped_nodes, is_urgent };
-        let overview = program::block_on(rotate::overview(&dir, port, &request))??;
+        let overview = program::block_on(administrator::overview(&dir, port, &request))??;
         println!("servers: {}", overview.servers.join(", "));
         for server in &overview.servers_away {
             println!("the server {server} does not answer, and will hold up the rotation");

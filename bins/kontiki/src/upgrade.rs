@@ -6,9 +6,9 @@ use anyhow::bail;
 use clap::{ArgGroup, Args};
 use host::{
     program,
-    upgrade::{Administrator, Proposal},
+    upgrade::{Candidate, own_architecture},
 };
-use operations::upgrade::{Goal, Phase, Progress};
+use operations::upgrade::{Administrator, Goal, Phase, Progress, Proposal, Spec};
 use store_ctl::Table;
 
 use crate::location::Location;
@@ -59,12 +59,13 @@ impl Upgrade {
                 print_status(cluster.status().await?);
                 return Ok(());
             } else if let Some(file) = file {
-                let proposal = cluster.propose(&file, &skip, timeout).await?;
-                print_plan(&proposal);
+                let proposal = cluster.propose(own_architecture(), &skip).await?;
+                let binary = Candidate::check(&file, timeout).await?;
+                print_plan(&proposal, &binary.spec);
                 if dry_run {
                     return Ok(());
                 }
-                let spec = cluster.begin(proposal).await?;
+                let spec = cluster.begin(proposal, binary.publish().await?).await?;
                 println!("backed up to {}", spec.backup);
                 spec
             } else {
@@ -79,11 +80,8 @@ impl Upgrade {
     }
 }
 
-fn print_plan(proposal: &Proposal) {
-    println!(
-        "Upgrade to kontiki {} (SHA-256 {}), in this order:",
-        proposal.spec.version, proposal.spec.sha256
-    );
+fn print_plan(proposal: &Proposal, spec: &Spec) {
+    println!("Upgrade to kontiki {} (SHA-256 {}), in this order:", spec.version, spec.sha256);
     for machine in &proposal.order {
         println!("  {machine}");
     }

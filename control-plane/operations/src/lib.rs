@@ -15,6 +15,7 @@
 
 pub mod backup;
 pub mod certificates;
+pub mod encryption;
 pub mod files;
 pub mod http;
 pub mod join;

@@ -8,7 +8,7 @@
 //!   local         a whole cluster as processes of one machine              (`kontiki up`, `down`, `status`)
 //!   ephemeral     a cluster for tests, in the memory of one process        (`kontiki up --ephemeral`)
 //!   simulated     thousands of simulated nodes in one process              (`kontiki simulate`)
-//!   rotate        new keys for a running cluster                           (`kontiki rotate`)
+//!   rotate        local credentials for a new CA                           (`kontiki rotate`)
 //!   restore       a cluster from a backup, or from its last server         (`kontiki restore`)
 //!   upgrade       another binary for the whole cluster, and the way back   (`kontiki upgrade`)
 //!   data_dir      which files in a data directory are Kontiki's            (`kontiki install`, `uninstall`)

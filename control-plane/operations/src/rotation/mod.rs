@@ -15,6 +15,7 @@
 //!
 //! Private keys are made by a server, and travel encrypted in a key of the store that the Kubernetes API cannot reach.
 
+pub mod administrator;
 mod coordinator;
 mod follower;
 mod plan;

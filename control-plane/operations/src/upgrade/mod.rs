@@ -1,7 +1,7 @@
 //! Upgrades of a whole cluster, which roll back by themselves.
 //!
 //! ```text
-//!   kontiki upgrade FILE     puts the binary into DIRECTORY on its server, and writes the object          object
+//!   kontiki upgrade FILE     puts the binary into DIRECTORY on its server, and writes the object          administrator, object
 //!   an elected plugin        decides from the object and the cluster which machine is next                controller, plan
 //!   every server             gives each machine its instruction and the binary, and records its report    endpoint
 //!   kontiki run              polls for its instruction, tries the binary, and returns to the old one      connection
@@ -13,6 +13,7 @@
 //! Until an upgrade is finalized the supervisors are of the old version and the servers of the new one, or of both. So the object
 //! and the endpoint may gain optional fields, and nothing else about them may change.
 
+mod administrator;
 pub(crate) mod cluster;
 mod connection;
 mod controller;
@@ -24,12 +25,12 @@ mod plan;
 use std::path::{Path, PathBuf};
 
 pub use self::{
+    administrator::{Administrator, Error, Proposal},
     cluster::{Cluster, Node, Server},
     connection::Connection,
     controller::Controller,
     endpoint::{Endpoint, PATH},
     object::{Goal, Instruction, Machine, Phase, Progress, Report, Spec, State, Target, Upgrade},
-    plan::{obstacle_to_finalizing, servers_in_order},
 };
 
 /// Holds the new binary under its SHA-256, and what this machine remembers of an upgrade. Only root writes here.

@@ -26,7 +26,6 @@ use async_recursion::async_recursion as boxed;
 use network::Cidrs;
 use serde::Serialize;
 
-pub mod encryption;
 pub mod images;
 pub mod machine;
 pub mod plan;
@@ -61,8 +60,6 @@ pub enum Error {
     Timeout { what: String, after: Duration },
     #[error(transparent)]
     Plan(#[from] plan::Error),
-    #[error(transparent)]
-    Cluster(#[from] operations::join::Error),
     #[error(transparent)]
     Request(#[from] operations::http::Error),
     #[error("cannot make the cluster's certificates")]

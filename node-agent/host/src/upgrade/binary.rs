@@ -189,7 +189,7 @@ async fn output(path: &Path, arguments: &[&str]) -> Result<String, Error> {
 }
 
 /// This machine's architecture, as Kubernetes spells it.
-pub(super) fn own_architecture() -> &'static str {
+pub fn own_architecture() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",
         "aarch64" => "arm64",

@@ -1,22 +1,23 @@
-//! Both ends of an upgrade that lie outside the servers. [`operations::upgrade`] has the rest.
+//! The part of an upgrade that handles binaries on a machine. [`operations::upgrade`] has the rest.
 //!
 //! ```text
-//!   administrator   checks a binary, begins an upgrade, changes its goal, follows it       (`kontiki upgrade`)
+//!   candidate       checks a new binary, and offers it to the cluster                      (`kontiki upgrade`)
 //!   participant     does what this machine is told, and returns by itself                  (`kontiki run`)
 //!   record          what the participant remembers, and what follows from it
 //!   crashes         when a binary that has passed its trial is given up
 //!   binary          the new binary as a file: its sum, its architecture, whether it runs
 //! ```
 
-mod administrator;
 mod binary;
+mod candidate;
 mod crashes;
 mod participant;
 mod record;
 
 use std::{io, path::PathBuf, process::ExitStatus};
 
-pub use administrator::{Administrator, Proposal, Refusal};
+pub use binary::own_architecture;
+pub use candidate::Candidate;
 pub use participant::participate;
 pub use record::binary_to_start;
 
@@ -34,8 +35,6 @@ pub enum Error {
     Install(#[from] crate::install::Error),
     #[error(transparent)]
     Service(#[from] crate::service::Error),
-    #[error(transparent)]
-    Refused(#[from] Refusal),
     #[error("{digest:?} is no SHA-256")]
     InvalidDigest { digest: String },
     #[error("the binary has the SHA-256 {found} instead of {expected}")]

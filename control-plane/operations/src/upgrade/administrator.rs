@@ -1,26 +1,23 @@
 //! What `kontiki upgrade` does. It only writes the object: the servers do the rest, whether or not the command still runs.
 
 use std::{
-    fs,
     path::{Path, PathBuf},
     time::Duration,
 };
 
 use async_recursion::async_recursion as boxed;
 use http::Method;
-use operations::{
-    http::Error::{Connection, Refused},
-    join::{Admin, server},
-    upgrade::{Cluster, Goal, Machine, Phase, Spec, Upgrade, obstacle_to_finalizing, servers_in_order},
-};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    Error,
-    binary::{self, Partial},
+    Cluster, Goal, Machine, PATH, Phase, Spec, Upgrade,
+    plan::{obstacle_to_finalizing, servers_in_order},
 };
-use crate::service::{BINARY, failed};
+use crate::{
+    http::Error::{Connection, Refused},
+    join::{Admin, server},
+};
 
 /// The reports of more machines would not fit into one object.
 const MACHINES_MAX: usize = 2000;
@@ -31,16 +28,16 @@ const WRITE_PATIENCE: Duration = Duration::from_secs(30);
 /// How long this machine's server may be silent while an upgrade is followed, beyond its trial.
 const SILENCE_MAX: Duration = Duration::from_secs(300);
 
-/// Why the cluster's state does not allow a request.
+/// Why an upgrade cannot begin, change its goal or be followed.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
-pub enum Refusal {
+pub enum Error {
     #[error("the last upgrade is in the phase {0:?}: see --status, --finalize and --rollback")]
     Unfinished(Phase),
     #[error("this server was not set up with `kontiki install`: upgrade its cluster by hand")]
     NotInstalled,
     #[error("no backup, so no upgrade")]
-    Backup(#[source] Box<operations::backup::Error>),
+    Backup(#[source] Box<crate::backup::Error>),
     #[error("another upgrade has begun meanwhile")]
     Superseded,
     #[error("there has been no upgrade")]
@@ -63,6 +60,10 @@ pub enum Refusal {
     CannotFinalize { obstacle: String },
     #[error("the upgrade is in the phase {0:?}")]
     Phase(Phase),
+    #[error(transparent)]
+    Server(#[from] crate::http::Error),
+    #[error(transparent)]
+    Cluster(#[from] crate::join::Error),
 }
 
 /// The cluster of a server of this machine.
@@ -74,13 +75,10 @@ pub struct Administrator {
 
 /// An upgrade that has passed its checks and has not begun.
 pub struct Proposal {
-    /// What would be asked for.
-    pub spec: Spec,
     /// The servers in their order, and then the nodes.
     pub order: Vec<Machine>,
     /// Whether the API pauses while a server restarts, because there are fewer than three.
     pub interrupts_api: bool,
-    copy: Partial,
     last: Option<Upgrade>,
 }
 
@@ -96,65 +94,32 @@ impl Administrator {
         Ok(self.admin.call(|api| async move { Upgrade::find(&api).await }).await?)
     }
 
-    /// Checks the cluster and a binary. The nodes in `skip` take no part.
+    /// Checks the cluster for a binary of this architecture. The nodes in `skip` take no part.
     #[boxed]
-    pub async fn propose(
-        &self,
-        file: &Path,
-        skip: &[String],
-        timeout_seconds: u64,
-    ) -> Result<Proposal, Error> {
+    pub async fn propose(&self, architecture: &str, skip: &[String]) -> Result<Proposal, Error> {
         let last = self.status().await?;
         if let Some(phase) = last.as_ref().map(|last| last.status.phase).filter(|phase| !phase.is_over()) {
-            return Err(Refusal::Unfinished(phase).into());
+            return Err(Error::Unfinished(phase));
         }
         if let Err(Refused { code: 404, .. }) =
-            self.admin.ask::<serde::de::IgnoredAny>(Method::GET, "/kontiki/upgrade").await
+            self.admin.ask::<serde::de::IgnoredAny>(Method::GET, PATH).await
         {
-            return Err(Refusal::NotInstalled.into());
+            return Err(Error::NotInstalled);
         }
         let cluster = self.cluster().await?;
-        let order = order(&cluster, skip)?;
-        let size_bytes = fs::metadata(file).map_err(failed("read", file))?.len();
-        if size_bytes > binary::BYTES_MAX {
-            return Err(Error::TooLarge);
-        }
-        binary::make_directory()?;
-        // The copy is checked, so that the file cannot change in between.
-        let copy = Partial::upload();
-        binary::check_space(size_bytes, 2)?;
-        let size_bytes = fs::copy(file, &copy.0).map_err(failed("copy", file))?;
-        copy.make_executable()?;
-        let version = binary::preflight(&copy.0).await?;
-        // This command may be another binary than the service's, such as that of a package.
-        let running = binary::version(Path::new(BINARY)).await?;
-        if is_older(&version, &running) {
-            return Err(Error::Downgrade { version, running });
-        }
-        let spec = Spec {
-            id: uuid::Uuid::new_v4().to_string(),
-            version,
-            sha256: binary::sha256(&copy.0).await?,
-            previous_sha256: binary::sha256(Path::new(BINARY)).await?,
-            size_bytes,
-            timeout_seconds,
-            machines: order.iter().cloned().collect(),
-            ..Spec::default()
-        };
-        Ok(Proposal { spec, order, interrupts_api: cluster.voters() < 3, copy, last })
+        let order = order(&cluster, architecture, skip)?;
+
+        Ok(Proposal { order, interrupts_api: cluster.voters() < 3, last })
     }
 
-    /// Takes a backup, and begins the upgrade.
+    /// Takes a backup, and begins the upgrade. The binary of `spec` must be in its [`binary_file`](super::binary_file).
     #[boxed]
-    pub async fn begin(&self, proposal: Proposal) -> Result<Spec, Error> {
-        let Proposal { mut spec, copy, last, .. } = proposal;
-        let backup = operations::backup::now(&self.data_dir).await;
-        let backup = backup.map_err(|why| Refusal::Backup(why.into()))?;
+    pub async fn begin(&self, proposal: Proposal, mut spec: Spec) -> Result<Spec, Error> {
+        let Proposal { order, last, .. } = proposal;
+        spec.machines = order.into_iter().collect();
+        let backup = crate::backup::now(&self.data_dir).await;
+        let backup = backup.map_err(|why| Error::Backup(why.into()))?;
         spec.backup = backup.location;
-        // A binary that runs keeps its file.
-        if !binary::is_present(&spec).await? {
-            copy.keep(&spec).await?;
-        }
         let definition = &Upgrade::definition();
         match self.admin.call(|api| async move { api.create(definition).await }).await {
             Ok(_) | Err(Refused { code: 409, .. }) => {}
@@ -172,7 +137,7 @@ impl Administrator {
                     sleep(POLL).await
                 }
                 Err(Refused { code: 409, .. }) => {
-                    return Err(Refusal::Superseded.into());
+                    return Err(Error::Superseded);
                 }
                 Err(why) => return Err(why.into()),
             }
@@ -185,11 +150,11 @@ impl Administrator {
         let started = Instant::now();
         loop {
             let Some(mut upgrade) = self.status().await? else {
-                return Err(Refusal::NoUpgrade.into());
+                return Err(Error::NoUpgrade);
             };
             upgrade.spec.machines.retain(|machine| skip.iter().all(|node| *machine != Machine::node(node)));
             if let Some(why) = objection(&upgrade, &self.cluster().await?, goal) {
-                return Err(why.into());
+                return Err(why);
             }
             let patch = json!({"spec": {"goal": goal, "machines": upgrade.spec.machines}});
             match self.admin.call(|api| async move { api.merge_seen(&upgrade, patch).await }).await {
@@ -217,11 +182,11 @@ impl Administrator {
                     }
                     answered = Instant::now();
                 }
-                Ok(Some(_)) => return Err(Refusal::Superseded.into()),
+                Ok(Some(_)) => return Err(Error::Superseded),
                 // This machine's server restarts too.
                 Ok(None) | Err(Error::Server(Connection { .. } | Refused { code: 429 | 500.., .. }))
                     if answered.elapsed() < silence_max => {}
-                Ok(None) => return Err(Refusal::Deleted.into()),
+                Ok(None) => return Err(Error::Deleted),
                 Err(why) => return Err(why),
             }
             sleep(POLL).await;
@@ -235,54 +200,47 @@ impl Administrator {
 }
 
 /// The machines that take part in their order, or why an upgrade cannot begin.
-fn order(cluster: &Cluster, skip: &[String]) -> Result<Vec<Machine>, Refusal> {
+fn order(cluster: &Cluster, architecture: &str, skip: &[String]) -> Result<Vec<Machine>, Error> {
     let skipped: Vec<Machine> = skip.iter().map(|name| Machine::node(name)).collect();
     if let Some(unknown) = skipped.iter().find(|node| !cluster.has(node)) {
-        return Err(Refusal::UnknownNode(unknown.clone()));
+        return Err(Error::UnknownNode(unknown.clone()));
     }
     if let Some((server, _)) = cluster.servers.iter().find(|(_, server)| !server.is_live) {
-        return Err(Refusal::ServerDown(server.clone()));
+        return Err(Error::ServerDown(server.clone()));
     }
     let mut order: Vec<Machine> = servers_in_order(cluster).into_iter().cloned().collect();
     for (machine, node) in cluster.nodes.iter().filter(|(machine, _)| !skipped.contains(machine)) {
         if !node.is_ready {
-            return Err(Refusal::NodeNotReady(machine.clone()));
+            return Err(Error::NodeNotReady(machine.clone()));
         }
-        if node.architecture != binary::own_architecture() {
-            return Err(Refusal::Architecture(machine.clone()));
+        if node.architecture != architecture {
+            return Err(Error::Architecture(machine.clone()));
         }
         order.push(machine.clone());
     }
     if order.len() > MACHINES_MAX {
-        return Err(Refusal::TooManyMachines);
+        return Err(Error::TooManyMachines);
     }
     Ok(order)
 }
 
 /// Why an upgrade cannot be given this goal.
-fn objection(upgrade: &Upgrade, cluster: &Cluster, goal: Goal) -> Option<Refusal> {
+fn objection(upgrade: &Upgrade, cluster: &Cluster, goal: Goal) -> Option<Error> {
     match (goal, upgrade.status.phase) {
         (Goal::Rollback, Phase::Finalizing | Phase::Finalized) => {
-            Some(Refusal::Finalized { backup: upgrade.spec.backup.clone() })
+            Some(Error::Finalized { backup: upgrade.spec.backup.clone() })
         }
         (Goal::Rollback, _) | (Goal::Finalize, Phase::Finalizing | Phase::Finalized) => None,
         (Goal::Finalize, Phase::Upgraded) => {
-            obstacle_to_finalizing(upgrade, cluster).map(|obstacle| Refusal::CannotFinalize { obstacle })
+            obstacle_to_finalizing(upgrade, cluster).map(|obstacle| Error::CannotFinalize { obstacle })
         }
-        (Goal::Finalize | Goal::Upgrade, phase) => Some(Refusal::Phase(phase)),
+        (Goal::Finalize | Goal::Upgrade, phase) => Some(Error::Phase(phase)),
     }
-}
-
-fn is_older(version: &str, than: &str) -> bool {
-    let numbers = |text: &str| {
-        text.split(['.', '-', '+']).take(3).map(|part| part.parse().ok()).collect::<Vec<Option<u64>>>()
-    };
-    numbers(version) < numbers(than)
 }
 
 #[cfg(test)]
 mod tests {
-    use operations::upgrade::{Node, Server};
+    use crate::upgrade::{Node, Server};
 
     use super::*;
 
@@ -296,23 +254,16 @@ mod tests {
                     .into(),
             };
             let skip: Vec<String> = skip.iter().map(ToString::to_string).collect();
-            order(&cluster, &skip)
+            order(&cluster, "amd64", &skip)
                 .ok()
                 .map(|order| order.iter().map(ToString::to_string).collect::<Vec<_>>().join(" "))
         };
-        let own = binary::own_architecture();
+        let own = "amd64";
         assert_eq!(check(true, true, own, &[]).as_deref(), Some("server/b server/a node/n"));
         assert_eq!(check(true, false, "other", &["n"]).as_deref(), Some("server/b server/a"));
         assert_eq!(check(false, true, own, &[]), None);
         assert_eq!(check(true, false, own, &[]), None);
         assert_eq!(check(true, true, "other", &[]), None);
         assert_eq!(check(true, true, own, &["a"]), None);
-    }
-
-    #[test]
-    fn versions_are_compared_by_their_numbers() {
-        assert!(is_older("0.9.0", "0.10.0"));
-        assert!(!is_older("0.10.0-rc.1", "0.10.0"));
-        assert!(!is_older("1.0.0", "0.10.3"));
     }
 }
