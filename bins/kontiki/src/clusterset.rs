@@ -1,5 +1,6 @@
 //! `kontiki clusterset`
 
+use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use host::program;
 use jiff::SignedDuration;
@@ -59,11 +60,11 @@ enum Command {
     Status,
 }
 
-fn parse_ttl(text: &str) -> Result<SignedDuration, String> {
+fn parse_ttl(text: &str) -> anyhow::Result<SignedDuration> {
     go_duration::parse_nanos(text)
         .map(SignedDuration::from_nanos)
         .filter(SignedDuration::is_positive)
-        .ok_or_else(|| "expected a time such as 30m or 48h".to_owned())
+        .context("expected a time such as 30m or 48h")
 }
 
 impl Clusterset {

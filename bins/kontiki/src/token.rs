@@ -1,5 +1,6 @@
 //! `kontiki token`
 
+use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use host::program;
 use operations::join::tokens::{Listed, Role, SignedDuration, Timestamp, Tokens};
@@ -44,9 +45,9 @@ enum Command {
     },
 }
 
-fn parse_ttl(text: &str) -> Result<SignedDuration, String> {
+fn parse_ttl(text: &str) -> anyhow::Result<SignedDuration> {
     let ttl = go_duration::parse_nanos(text).map(SignedDuration::from_nanos);
-    ttl.filter(|ttl| !ttl.is_negative()).ok_or_else(|| "expected a time such as 30m or 48h, or 0".to_owned())
+    ttl.filter(|ttl| !ttl.is_negative()).context("expected a time such as 30m or 48h, or 0")
 }
 
 impl Token {
