@@ -19,7 +19,7 @@ use crate::{
     limits,
     shared::Shared,
     sys::{Kernel, tree},
-    volume::persistent,
+    volume::{entries, persistent},
 };
 
 /// Looks now and then until shutdown.
@@ -137,16 +137,6 @@ fn used(pods: &Path) -> io::Result<BTreeSet<PathBuf>> {
         }
     }
     Ok(used)
-}
-
-fn entries(dir: &Path) -> io::Result<Vec<PathBuf>> {
-    match fs::read_dir(dir) {
-        Ok(all) => all.map(|entry| Ok(entry?.path())).collect(),
-        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
-            Ok(Vec::new())
-        }
-        Err(error) => Err(error),
-    }
 }
 
 #[cfg(test)]

@@ -41,7 +41,7 @@ pub fn write(
     prepare()?;
     let name = fresh.file_name().map(PathBuf::from).ok_or_else(|| io::Error::other("no directory name"))?;
     let next = volume.join(DATA_NEXT);
-    ignore_missing(fs::remove_file(&next))?;
+    super::ignore_missing(fs::remove_file(&next))?;
     symlink(&name, &next)?;
     fs::rename(&next, volume.join(DATA))?;
     link_names(volume, payload)?;
@@ -136,13 +136,6 @@ fn remove_stray(volume: &Path, current: &Path) -> io::Result<()> {
         }
     }
     Ok(())
-}
-
-fn ignore_missing(outcome: io::Result<()>) -> io::Result<()> {
-    match outcome {
-        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
-        other => other,
-    }
 }
 
 #[cfg(test)]

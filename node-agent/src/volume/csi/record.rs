@@ -14,6 +14,7 @@ use super::{
     layout::Layout,
     volume::{Lifecycle, Mode, Volume},
 };
+use crate::volume::{entries, ignore_missing};
 
 const FILE: &str = "vol_data.json";
 
@@ -95,8 +96,8 @@ impl Record {
     pub fn remove(&self, layout: &Layout, pod_uid: &str) -> io::Result<()> {
         let dir = layout.published(pod_uid).join(&self.name);
         durable_file::remove_leftovers(&dir.join(FILE));
-        gone(fs::remove_file(dir.join(FILE)))?;
-        gone(fs::remove_dir(dir))
+        ignore_missing(fs::remove_file(dir.join(FILE)))?;
+        ignore_missing(fs::remove_dir(dir))
     }
 }
 
@@ -120,24 +121,6 @@ pub fn all(layout: &Layout, pods: &Path) -> io::Result<Vec<(String, Record)>> {
         found.extend(of_pod(layout, &uid)?.into_iter().map(|record| (uid.clone(), record)));
     }
     Ok(found)
-}
-
-fn entries(dir: &Path) -> io::Result<Vec<PathBuf>> {
-    match fs::read_dir(dir) {
-        Ok(all) => all.map(|entry| Ok(entry?.path())).collect(),
-        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
-            Ok(Vec::new())
-        }
-        Err(error) => Err(error),
-    }
-}
-
-/// What is not there needs no removal.
-pub fn gone(outcome: io::Result<()>) -> io::Result<()> {
-    match outcome {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        other => other,
-    }
 }
 
 #[cfg(test)]

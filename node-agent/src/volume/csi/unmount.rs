@@ -6,10 +6,10 @@ use super::{
     Error,
     driver::Driver,
     key,
-    record::{self, Record, gone},
+    record::{self, Record},
     volume::{Lifecycle, Mode, Volume},
 };
-use crate::shared::Shared;
+use crate::{shared::Shared, volume::ignore_missing};
 
 /// Takes away everything that drivers gave to a pod. Nothing of the pod runs any more.
 pub async fn all(shared: &Arc<Shared>, pod_uid: &str) -> Result<(), Error> {
@@ -90,7 +90,7 @@ async fn remove(shared: &Shared, path: &Path) -> Result<(), Error> {
             return Err(std::io::Error::other("still mounted"));
         }
         let is_dir = fs::symlink_metadata(&path).is_ok_and(|meta| meta.is_dir());
-        gone(if is_dir { fs::remove_dir(&path) } else { fs::remove_file(&path) })
+        ignore_missing(if is_dir { fs::remove_dir(&path) } else { fs::remove_file(&path) })
     };
     tokio::task::spawn_blocking(remove).await?.map_err(Error::RemoveDir)
 }
