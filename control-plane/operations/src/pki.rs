@@ -60,7 +60,7 @@ pub struct Pki {
 
 impl Pki {
     /// The files that all servers share. The CA's certificate comes last: its presence says that the rest is complete.
-    pub(crate) const FILES: [&str; 10] = [
+    pub const FILES: [&str; 10] = [
         "generation",
         "ca-cross.crt",
         "sa-accepted.key",

@@ -11,7 +11,7 @@ use std::{
 };
 
 use kontiki::FileError;
-use operations::files;
+use operations::{backup, files, pki::Pki};
 
 use crate::{
     config::{Config, Role, SERVER_USER},
@@ -26,6 +26,8 @@ const IMPORTED: &str = "imported-images";
 const TEMPORARY: &str = ".*.kontiki.tmp";
 /// Directories in `agent` that the operator fills, possibly before the installation.
 const SUPPLIED: [&str; 2] = ["manifests", "seccomp"];
+/// The files that an agent creates in `pki`.
+const AGENT_KEYS: [&str; 5] = ["ca.crt", "client.crt", "server.crt", "server.key", "client.key"];
 
 /// The names that an agent creates. `*` matches any text.
 const AGENT_NAMES: &[&str] = &[
@@ -161,26 +163,53 @@ pub(crate) fn clear(config: &Config, role: Role) -> Result<(), Error> {
         }
         let _ = fs::remove_dir(images);
     }
-    reserved(config, role)?.iter().try_for_each(|path| remove(path))?;
+    let keys: &[&str] = if role == Role::Agent { &AGENT_KEYS } else { &Pki::FILES };
+    for path in reserved(config, role)? {
+        match path.file_name().and_then(|name| name.to_str()) {
+            _ if path.is_symlink() || !path.is_dir() => remove(&path)?,
+            Some("agent") => clear_agent_state(&path)?,
+            Some("backups") => remove_files(&path, |name| backup::Entry::parse(name, 0).is_some())?,
+            Some("pki") => remove_files(&path, |name| keys.contains(&name))?,
+            _ => remove(&path)?,
+        }
+    }
+    let _ = fs::remove_dir(dir);
+    Ok(())
+}
+
+/// Deletes Kontiki's files in a directory, and the directory if it is then empty.
+fn remove_files(dir: &Path, is_ours: impl Fn(&str) -> bool) -> Result<(), Error> {
+    for path in removable_entries(dir).map_err(failed("read", dir))? {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        if path.is_file() && (is_ours(&name) || matches(&name, TEMPORARY)) {
+            remove(&path)?;
+        }
+    }
+    let _ = fs::remove_dir(dir);
+    Ok(())
+}
+
+/// Deletes `agent`, except the operator's files in [`SUPPLIED`]. A disk at `volumes` is emptied, and stays mounted.
+fn clear_agent_state(dir: &Path) -> Result<(), Error> {
+    let resolved = files::resolve(dir);
+    let mounts = runtime::remove::mounts_inside(&resolved).map_err(failed("list the mounts in", dir))?;
+    if let Some(mount) = mounts.into_iter().rfind(|mount| *mount != resolved.join("volumes")) {
+        return Err(Error::Mounted(mount));
+    }
+    removable_entries(dir).map_err(failed("read", dir))?.iter().try_for_each(|entry| remove(entry))?;
+    for name in SUPPLIED {
+        let _ = fs::remove_dir(dir.join(name));
+    }
     let _ = fs::remove_dir(dir);
     Ok(())
 }
 
 /// Deletes a file, a symlink or a tree, if it exists. A mount point is emptied; a mount below it, such as a network volume, is an error.
-/// The operator's files in [`SUPPLIED`] stay.
 pub(crate) fn remove(path: &Path) -> Result<(), Error> {
     let outcome = if path.is_dir() && !path.is_symlink() {
         let mounts = runtime::remove::mounts_inside(&files::resolve(path));
         if let Some(mount) = mounts.map_err(failed("list the mounts in", path))?.pop() {
             return Err(Error::Mounted(mount));
-        }
-        if path.ends_with("agent")
-            && SUPPLIED.iter().map(|name| path.join(name)).any(|dir| dir.exists() && holds_files(&dir))
-        {
-            return removable_entries(path)
-                .map_err(failed("read", path))?
-                .iter()
-                .try_for_each(|entry| remove(entry));
         }
         fs::remove_dir_all(path)
     } else {
@@ -199,16 +228,18 @@ fn reserved(config: &Config, role: Role) -> Result<Vec<PathBuf>, FileError> {
         Err(why) if why.kind() == io::ErrorKind::NotFound => Vec::new(),
         entries => entries.map_err(failed("read", &dir))?,
     };
-    let matches = |entry: &fs::DirEntry, pattern: &str| {
-        let name = entry.file_name().to_string_lossy().into_owned();
-        pattern
-            .split_once('*')
-            .map_or(name == pattern, |(start, end)| name.starts_with(start) && name.ends_with(end))
-    };
-    let found = names.iter().flat_map(|name| entries.iter().filter(move |entry| matches(entry, name)));
+    let found = names.iter().flat_map(|name| {
+        entries.iter().filter(move |entry| matches(&entry.file_name().to_string_lossy(), name))
+    });
     // These certificates are supplied by the operator.
     let supplied = config.text("agent-pki-dir").map(|keys| files::resolve(keys.as_ref()));
     Ok(found.map(fs::DirEntry::path).filter(|path| Some(files::resolve(path)) != supplied).collect())
+}
+
+fn matches(name: &str, pattern: &str) -> bool {
+    pattern
+        .split_once('*')
+        .map_or(name == pattern, |(start, end)| name.starts_with(start) && name.ends_with(end))
 }
 
 #[cfg(test)]
@@ -284,11 +315,19 @@ mod tests {
 
     #[test]
     fn a_servers_directory_is_deleted_unless_it_holds_other_files() {
-        for (file, stays) in [("dump.sql", true), ("store-before-1/log", false)] {
+        for (file, stays) in [
+            ("dump.sql", true),
+            ("backups/dump.sql", true),
+            ("pki/company.key", true),
+            ("store-before-1/log", false),
+            ("backups/kontiki-20261121T030000.000Z-s1-5f0c2a9e41d7b6c3.backup", false),
+            ("pki/.sa.key.0.kontiki.tmp", false),
+        ] {
             let dir = tempfile::tempdir().unwrap();
             create(dir.path(), &["store/raft/log", "pki/ca.key", file]);
             clear(&config(dir.path()), Role::Server).unwrap();
             assert_eq!(["", file, "store"].map(|name| dir.path().join(name).exists()), [stays, stays, false]);
+            assert!(!dir.path().join("pki/ca.key").exists());
         }
     }
 }

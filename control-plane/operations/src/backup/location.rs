@@ -57,7 +57,8 @@ impl Entry {
         Self { name, server, cluster, bytes: 0 }
     }
 
-    fn parse(name: &str, bytes: u64) -> Option<Self> {
+    /// The archive with this name and size, or `None` if the name has another form.
+    pub fn parse(name: &str, bytes: u64) -> Option<Self> {
         let (_time, rest) = name.strip_prefix(PREFIX)?.strip_suffix(SUFFIX)?.split_once('-')?;
         let (server, cluster) = rest.rsplit_once('-')?;
         Some(Self { name: name.to_owned(), server: server.to_owned(), cluster: cluster.to_owned(), bytes })
