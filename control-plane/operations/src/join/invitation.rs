@@ -111,7 +111,8 @@ impl Session {
         let deadline = Instant::now() + PATIENCE;
         for (tries, server) in self.servers.iter().cycle().enumerate() {
             match Box::pin(attempt(server)).await {
-                Err(why) if again(&why) && Instant::now() < deadline => {
+                // Every server gets one attempt, even if one that hangs has used up the time.
+                Err(why) if again(&why) && (tries + 1 < self.servers.len() || Instant::now() < deadline) => {
                     if tries + 1 == self.servers.len() {
                         info!(%why, "waiting for a server");
                     }

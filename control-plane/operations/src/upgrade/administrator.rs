@@ -137,7 +137,9 @@ impl Administrator {
                     sleep(POLL).await
                 }
                 Err(Refused { code: 409, .. }) => {
-                    return Err(Error::Superseded);
+                    // An earlier attempt may have succeeded although its response was lost.
+                    let is_ours = self.status().await?.is_some_and(|stored| stored.spec.id == spec.id);
+                    return if is_ours { Ok(spec) } else { Err(Error::Superseded) };
                 }
                 Err(why) => return Err(why.into()),
             }
