@@ -118,6 +118,11 @@ pub enum Error {
     /// The S3 server was not reached, or refused.
     #[error("S3: {0}")]
     S3(S3Error),
+    /// This key file does not exist.
+    #[error(
+        "there is no backup key: copy it from another server. If none has one, run `age-keygen -o {0}`, give the file the owner of ca.key, and copy it to every server"
+    )]
+    MissingKey(PathBuf),
     /// The text is not a backup key.
     #[error("this is no backup key: one begins with AGE-SECRET-KEY-1")]
     InvalidKey,

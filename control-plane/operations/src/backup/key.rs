@@ -17,7 +17,11 @@ pub struct Key(pub(super) Identity);
 impl Key {
     /// The key of the cluster whose shared keys are in this directory.
     pub fn of_cluster(pki_dir: &Path) -> Result<Self, Error> {
-        String::from_utf8_lossy(&read(&pki_dir.join("backup.key"))?).parse()
+        let path = pki_dir.join("backup.key");
+        if pki_dir.is_dir() && matches!(path.try_exists(), Ok(false)) {
+            return Err(Error::MissingKey(path));
+        }
+        String::from_utf8_lossy(&read(&path)?).parse()
     }
 
     #[expect(
@@ -70,6 +74,7 @@ mod tests {
     #[test]
     fn a_key_is_created_once_with_the_cluster_and_is_read_as_age_writes_it() {
         let dir = tempfile::tempdir().unwrap();
+        assert!(matches!(Key::of_cluster(dir.path()), Err(Error::MissingKey(_))));
         let [key, again] = [(); 2].map(|()| {
             crate::pki::Pki::open(dir.path()).unwrap();
             Key::of_cluster(dir.path()).unwrap().to_string()
