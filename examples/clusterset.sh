@@ -10,7 +10,7 @@
 # It needs `wg` (wireguard-tools), and `wireguard-go` if the kernel has no WireGuard. See docs/multicluster.md.
 set -eu
 
-kontiki=${KONTIKI:-target/release/kontiki}
+kontiki=${KONTIKI:-target/quick/kontiki}
 dir=${CLUSTERSET_DIR:-/tmp/clusterset}
 # 198.18.0.0/15 is reserved for tests of networks (RFC 2544).
 network=198.18.0

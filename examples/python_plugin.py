@@ -3,7 +3,7 @@
 
 It starts a cluster for itself. On Debian it needs python3-grpcio, python3-protobuf and protobuf-compiler:
 
-    examples/python_plugin.py target/release/kontiki
+    examples/python_plugin.py target/quick/kontiki
 """
 
 import base64
