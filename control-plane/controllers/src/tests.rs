@@ -20,7 +20,7 @@ mod volumes;
 
 use std::sync::Arc;
 
-use api::objects::Objects as _;
+use api::objects::{Objects as _, PatchType};
 use client::{Client, fake, typed::Deletion};
 use k8s_openapi::api::{
     apps::v1::Deployment,
@@ -53,6 +53,14 @@ impl Cluster {
     async fn start_with(options: Options) -> Self {
         let cluster = Self::without_leader().await;
         cluster.lead(options);
+        cluster
+    }
+
+    /// A cluster with a kubelet, in which the Deployment `web` has rolled out.
+    async fn with_web(replicas: i32) -> Self {
+        let cluster = Self::start().await.with_kubelet();
+        cluster.create::<Deployment>(web(replicas)).await;
+        cluster.rolled_out(replicas, "one").await;
         cluster
     }
 
@@ -91,6 +99,24 @@ impl Cluster {
         self.client.create(&serde_json::from_value::<K>(object).unwrap()).await.unwrap()
     }
 
+    async fn merge_status<K: client::Object>(&self, namespace: &str, name: &str, status: Value) {
+        let patch = json!({"status": status});
+        self.client.patch::<K>(namespace, name, "status", PatchType::Merge, &patch).await.unwrap();
+    }
+
+    /// Waits until the object no longer exists.
+    async fn gone<K: client::Object>(&self, namespace: &str, name: &str) {
+        let is_gone =
+            async |c: &Self| c.client.find::<K>(namespace, name).await.unwrap().is_none().then_some(());
+        self.wait(&format!("the {} {name} to go", K::kind(&())), is_gone).await;
+    }
+
+    /// Waits until the test namespace has no object of this kind.
+    async fn all_gone<K: client::Object>(&self) {
+        let are_gone = async |c: &Self| c.client.list::<K>("ns", "").await.unwrap().is_empty().then_some(());
+        self.wait(&format!("every {} to go", K::kind(&())), are_gone).await;
+    }
+
     async fn deployment(&self) -> Deployment {
         self.client.get::<Deployment>("ns", "web").await.unwrap()
     }
@@ -113,8 +139,7 @@ impl Cluster {
                     .iter()
                     .all(|n| n.unwrap_or(0) == replicas);
             let pods = c.pods().await;
-            let right = |p: &Pod| p.spec.as_ref().unwrap().containers[0].image.as_deref() == Some(image);
-            (settled && pods.len() == replicas as usize && pods.iter().all(right)).then_some(d)
+            (settled && pods.len() == replicas as usize && all_run(&pods, image)).then_some(d)
         })
         .await
     }
@@ -173,6 +198,10 @@ fn web(replicas: i32) -> Value {
             "template": {"metadata": {"labels": {"app": "web"}}, "spec": {"containers": [{"name": "c", "image": "one"}]}}
         }
     })
+}
+
+fn all_run(pods: &[Pod], image: &str) -> bool {
+    pods.iter().all(|pod| pod.spec.as_ref().unwrap().containers[0].image.as_deref() == Some(image))
 }
 
 fn image(image: &str) -> Value {

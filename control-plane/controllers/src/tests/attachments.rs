@@ -1,12 +1,11 @@
 //! Volumes of storage drivers on their way to nodes and back.
 
-use api::objects::PatchType;
 use client::attachments;
 use k8s_openapi::api::{
     core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod},
     storage::v1::VolumeAttachment,
 };
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::{Cluster, Deletion};
 
@@ -48,13 +47,7 @@ impl Cluster {
         let made = self.wait("the attachment", async |c| c.attachment(node).await).await;
         assert_eq!((made.spec.attacher.as_str(), made.spec.node_name.as_str()), ("d", node));
         let name = made.metadata.name.unwrap();
-        let done = json!({"status": {"attached": true}});
-        self.client.patch::<VolumeAttachment>("", &name, "status", PatchType::Merge, &done).await.unwrap();
-    }
-
-    async fn say(&self, node: &str, status: Value) {
-        let patch = json!({"status": status});
-        self.client.patch::<Node>("", node, "status", PatchType::Merge, &patch).await.unwrap();
+        self.merge_status::<VolumeAttachment>("", &name, json!({"attached": true})).await;
     }
 
     async fn is_told(&self, node: &str) -> bool {
@@ -73,7 +66,7 @@ async fn a_volume_goes_where_its_pod_is_when_the_last_node_lets_go() {
     cluster.create_user("one", "n1").await;
     cluster.attach("n1").await;
     cluster.wait("the node to be told", async |c| c.is_told("n1").await.then_some(())).await;
-    cluster.say("n1", json!({"volumesInUse": [VOLUME]})).await;
+    cluster.merge_status::<Node>("", "n1", json!({"volumesInUse": [VOLUME]})).await;
 
     cluster.create_user("two", "n2").await;
     let refused = async |c: &Cluster| c.messages("FailedAttachVolume").await.pop();
@@ -85,7 +78,7 @@ async fn a_volume_goes_where_its_pod_is_when_the_last_node_lets_go() {
     // Much longer, and the node would count as gone: it has no heartbeat here.
     tokio::time::sleep(std::time::Duration::from_secs(5)).await;
     assert!(cluster.attachment("n1").await.is_some(), "the node still uses it");
-    cluster.say("n1", json!({"volumesInUse": []})).await;
+    cluster.merge_status::<Node>("", "n1", json!({"volumesInUse": []})).await;
     cluster.attach("n2").await;
     assert!(cluster.attachment("n1").await.is_none() && !cluster.is_told("n1").await);
     cluster.wait("the other node to be told", async |c| c.is_told("n2").await.then_some(())).await;
@@ -96,7 +89,7 @@ async fn a_node_out_of_service_loses_its_volumes_at_once() {
     let cluster = Cluster::with_disk().await;
     cluster.create_user("one", "n1").await;
     cluster.attach("n1").await;
-    cluster.say("n1", json!({"volumesInUse": [VOLUME]})).await;
+    cluster.merge_status::<Node>("", "n1", json!({"volumesInUse": [VOLUME]})).await;
     let taint = json!({"key": "node.kubernetes.io/out-of-service", "effect": "NoExecute"});
     cluster.client.merge::<Node>("", "n1", &json!({"spec": {"taints": [taint]}})).await.unwrap();
     cluster.end_pod("one").await;

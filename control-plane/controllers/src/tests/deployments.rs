@@ -7,7 +7,7 @@ use k8s_openapi::api::{
 };
 use serde_json::json;
 
-use super::{Cluster, cached, image, web};
+use super::{Cluster, all_run, cached, image, web};
 use crate::pods;
 
 #[tokio::test(start_paused = true)]
@@ -44,14 +44,11 @@ async fn a_deployment_becomes_ready_pods_and_says_so() {
 
 #[tokio::test(start_paused = true)]
 async fn a_placed_deployment_runs_its_share_and_leaves_the_status_to_the_hub() {
-    let cluster = Cluster::start().await.with_kubelet();
-    cluster.create::<Deployment>(web(6)).await;
-    cluster.rolled_out(6, "one").await;
+    let cluster = Cluster::with_web(6).await;
     cluster.patch(json!({"metadata": {"annotations": {client::placement::LOCAL_REPLICAS: "2"}}})).await;
     cluster.patch(image("two")).await;
-    let is_new = |pod: &Pod| pod.spec.as_ref().unwrap().containers[0].image.as_deref() == Some("two");
     let share =
-        async |c: &Cluster| Some(c.pods().await).filter(|pods| pods.len() == 2 && pods.iter().all(is_new));
+        async |c: &Cluster| Some(c.pods().await).filter(|pods| pods.len() == 2 && all_run(pods, "two"));
     cluster.wait("the share", share).await;
     assert_eq!(cluster.deployment().await.status.unwrap().replicas, Some(6));
     cluster.patch(json!({"metadata": {"annotations": {client::placement::LOCAL_REPLICAS: null}}})).await;
@@ -60,9 +57,7 @@ async fn a_placed_deployment_runs_its_share_and_leaves_the_status_to_the_hub() {
 
 #[tokio::test(start_paused = true)]
 async fn an_update_rolls_within_its_bounds_and_can_be_undone() {
-    let cluster = Cluster::start().await.with_kubelet();
-    cluster.create::<Deployment>(web(4)).await;
-    cluster.rolled_out(4, "one").await;
+    let cluster = Cluster::with_web(4).await;
     let watcher = cluster.watch_pods(|pods| {
         let active = pods.iter().filter(|p| pods::is_active(&cached(p)));
         let ready = active.clone().filter(|p| pods::is_ready(&cached(p))).count();
@@ -107,9 +102,7 @@ async fn a_recreate_update_ends_the_old_pods_first() {
 
 #[tokio::test(start_paused = true)]
 async fn scaling_pausing_and_resuming_do_what_they_say() {
-    let cluster = Cluster::start().await.with_kubelet();
-    cluster.create::<Deployment>(web(1)).await;
-    cluster.rolled_out(1, "one").await;
+    let cluster = Cluster::with_web(1).await;
     cluster.patch(json!({"spec": {"replicas": 5}})).await;
     cluster.rolled_out(5, "one").await;
     let mut paused = image("two");
@@ -119,8 +112,7 @@ async fn scaling_pausing_and_resuming_do_what_they_say() {
     cluster
         .wait("the paused deployment to shrink", async |c| {
             let pods = c.pods().await;
-            let old = |p: &Pod| p.spec.as_ref().unwrap().containers[0].image.as_deref() == Some("one");
-            (pods.len() == 2 && pods.iter().all(old)).then_some(())
+            (pods.len() == 2 && all_run(&pods, "one")).then_some(())
         })
         .await;
     cluster.patch(json!({"spec": {"paused": false}})).await;
@@ -147,9 +139,7 @@ async fn old_revisions_beyond_the_limit_are_removed() {
 
 #[tokio::test(start_paused = true)]
 async fn a_deleted_pod_is_replaced_and_a_relabeled_one_released() {
-    let cluster = Cluster::start().await.with_kubelet();
-    cluster.create::<Deployment>(web(2)).await;
-    cluster.rolled_out(2, "one").await;
+    let cluster = Cluster::with_web(2).await;
     let first = cluster.pods().await[0].metadata.name.clone().unwrap();
     cluster.client.delete::<Pod>("ns", &first, &Deletion::default()).await.unwrap();
     cluster

@@ -43,8 +43,7 @@ async fn an_older_service_gets_a_port_only_when_the_first_lets_it_go() {
     let cluster = Cluster::start().await;
     cluster.create::<Node>(json!({"metadata": {"name": "n"}})).await;
     let status = json!({"addresses": [{"type": "InternalIP", "address": "10.0.0.1"}], "conditions": [{"type": "Ready", "status": "True"}]});
-    let patch = json!({"status": status});
-    cluster.client.patch::<Node>("", "n", "status", api::objects::PatchType::Merge, &patch).await.unwrap();
+    cluster.merge_status::<Node>("", "n", status).await;
     let served = async |expect: &[&str]| {
         let are_served = async |c: &Cluster| {
             let mut services = c.client.list::<Service>("ns", "").await.unwrap();
@@ -188,8 +187,7 @@ async fn the_second_gateway_on_a_port_gets_a_service_and_then_an_address_of_a_po
     }
     let status = json!({"addresses": [{"type": "InternalIP", "address": "10.0.0.1"}]});
     cluster.create::<Node>(json!({"metadata": {"name": "n"}})).await;
-    let patch = json!({"status": status});
-    cluster.client.patch::<Node>("", "n", "status", api::objects::PatchType::Merge, &patch).await.unwrap();
+    cluster.merge_status::<Node>("", "n", status).await;
     for name in ["first", "x"] {
         let spec = json!({"gatewayClassName": "ours", "listeners": [{"name": "web", "protocol": "HTTP", "port": 80}]});
         cluster.create::<Gateway>(json!({"metadata": {"namespace": "ns", "name": name}, "spec": spec})).await;
@@ -214,6 +212,5 @@ async fn the_second_gateway_on_a_port_gets_a_service_and_then_an_address_of_a_po
         .merge::<Gateway>("ns", "x", &json!({"spec": {"gatewayClassName": "theirs"}}))
         .await
         .unwrap();
-    let none = async |c: &Cluster| c.client.list::<Service>("ns", "").await.unwrap().is_empty().then_some(());
-    cluster.wait("no Service", none).await;
+    cluster.all_gone::<Service>().await;
 }

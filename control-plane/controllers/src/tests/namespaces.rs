@@ -22,11 +22,7 @@ async fn a_namespace_gets_its_account_and_ends_with_all_its_content() {
     cluster.create::<Deployment>(web(2)).await;
     cluster.rolled_out(2, "one").await;
     cluster.client.delete::<Namespace>("", "ns", &Deletion::default()).await.unwrap();
-    cluster
-        .wait("the namespace to go", async |c| {
-            c.client.find::<Namespace>("", "ns").await.unwrap().is_none().then_some(())
-        })
-        .await;
+    cluster.gone::<Namespace>("", "ns").await;
     assert!(cluster.pods().await.is_empty());
     assert!(cluster.client.list::<Deployment>("ns", "").await.unwrap().is_empty());
 }
@@ -60,11 +56,7 @@ async fn a_namespace_that_ends_keeps_all_else_until_its_pods_are_gone() {
         .await;
     assert!(cluster.client.find::<ConfigMap>("ns", "settings").await.unwrap().is_some());
     cluster.client.merge::<Pod>("ns", "held", &json!({"metadata": {"finalizers": null}})).await.unwrap();
-    cluster
-        .wait("the namespace to go", async |c| {
-            c.client.find::<Namespace>("", "ns").await.unwrap().is_none().then_some(())
-        })
-        .await;
+    cluster.gone::<Namespace>("", "ns").await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -95,15 +87,9 @@ async fn a_quota_says_what_is_used_of_it() {
     used(json!({"secrets": "2", "cpu": "1", "resourcequotas": "1"})).await;
     cluster.client.delete::<Secret>("ns", "a", &Deletion::default()).await.unwrap();
     used(json!({"secrets": "1", "cpu": "1", "resourcequotas": "1"})).await;
-    let done = json!({"status": {"phase": "Succeeded"}});
-    cluster.client.patch::<Pod>("ns", "a", "status", api::objects::PatchType::Merge, &done).await.unwrap();
+    cluster.merge_status::<Pod>("ns", "a", json!({"phase": "Succeeded"})).await;
     used(json!({"secrets": "1", "cpu": "500m", "resourcequotas": "1"})).await;
     // Whoever writes a status by hand is corrected.
-    let wrong = json!({"status": {"hard": {"cpu": "9"}}});
-    cluster
-        .client
-        .patch::<ResourceQuota>("ns", "q", "status", api::objects::PatchType::Merge, &wrong)
-        .await
-        .unwrap();
+    cluster.merge_status::<ResourceQuota>("ns", "q", json!({"hard": {"cpu": "9"}})).await;
     used(json!({"secrets": "1", "cpu": "500m", "resourcequotas": "1"})).await;
 }

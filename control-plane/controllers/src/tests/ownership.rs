@@ -52,13 +52,6 @@ impl Cluster {
         self.client.delete::<ConfigMap>(namespace, "owner", &deletion).await.unwrap();
     }
 
-    async fn owner_gone(&self, namespace: &str) {
-        self.wait("the owner to go", async |c| {
-            c.client.find::<ConfigMap>(namespace, "owner").await.unwrap().is_none().then_some(())
-        })
-        .await;
-    }
-
     async fn boat(&self) -> Option<Value> {
         let body = self.objects.get(&Target::new(boats(), "ns", "boat")).await.ok()?;
         Some(serde_json::from_slice(&body).unwrap())
@@ -76,10 +69,10 @@ async fn an_owner_stays_until_its_custom_resources_can_be_orphaned() {
     // A namespace without such objects is not held up.
     cluster.create::<ConfigMap>(json!({"metadata": {"name": "owner", "namespace": "other"}})).await;
     cluster.delete_owner("other", Propagation::Orphan).await;
-    cluster.owner_gone("other").await;
+    cluster.gone::<ConfigMap>("other", "owner").await;
 
     cluster.objects.fail_conversion(&boats(), false);
-    cluster.owner_gone("ns").await;
+    cluster.gone::<ConfigMap>("ns", "owner").await;
     sleep(Duration::from_secs(60)).await;
     assert_eq!(cluster.boat().await.unwrap()["metadata"]["ownerReferences"], json!([]));
 }
@@ -98,7 +91,7 @@ async fn a_dependent_that_a_stale_cache_lacks_is_orphaned_too() {
     cluster.objects.create(&target, late.to_string().into(), &options).await.unwrap();
 
     cluster.delete_owner("ns", Propagation::Orphan).await;
-    cluster.owner_gone("ns").await;
+    cluster.gone::<ConfigMap>("ns", "owner").await;
     let late = cluster.objects.get(&Target::new(boats(), "ns", "late")).await.unwrap();
     assert_eq!(serde_json::from_slice::<Value>(&late).unwrap()["metadata"]["ownerReferences"], json!([]));
 }
@@ -107,7 +100,7 @@ async fn a_dependent_that_a_stale_cache_lacks_is_orphaned_too() {
 async fn a_foreground_deletion_waits_only_a_while_for_custom_resources() {
     let (cluster, began) = (Cluster::with_unlisted_dependent().await, Instant::now());
     cluster.delete_owner("ns", Propagation::Foreground).await;
-    cluster.owner_gone("ns").await;
+    cluster.gone::<ConfigMap>("ns", "owner").await;
     assert!(began.elapsed() >= limits::DEPENDENTS_SYNC_TIMEOUT);
     cluster.objects.fail_conversion(&boats(), false);
     cluster.wait("the boat to go", async |c| c.boat().await.is_none().then_some(())).await;
@@ -115,9 +108,7 @@ async fn a_foreground_deletion_waits_only_a_while_for_custom_resources() {
 
 #[tokio::test(start_paused = true)]
 async fn a_pod_of_another_namespace_is_no_replica() {
-    let cluster = Cluster::start().await.with_kubelet();
-    cluster.create::<Deployment>(web(2)).await;
-    cluster.rolled_out(2, "one").await;
+    let cluster = Cluster::with_web(2).await;
     let mut stranger = cluster.pods().await.remove(0).metadata;
     // Its reference names a kind that nobody knows, so the collector leaves it alone.
     stranger.owner_references.as_mut().unwrap()[0].api_version = "example.com/v1".into();
@@ -132,9 +123,7 @@ async fn a_pod_of_another_namespace_is_no_replica() {
 #[tokio::test(start_paused = true)]
 async fn deleting_an_owner_deletes_what_it_owns() {
     for propagation in [Propagation::Background, Propagation::Foreground] {
-        let cluster = Cluster::start().await.with_kubelet();
-        cluster.create::<Deployment>(web(2)).await;
-        cluster.rolled_out(2, "one").await;
+        let cluster = Cluster::with_web(2).await;
         let deletion = Deletion { propagation: Some(propagation), ..Deletion::default() };
         cluster.client.delete::<Deployment>("ns", "web", &deletion).await.unwrap();
         cluster
@@ -149,16 +138,10 @@ async fn deleting_an_owner_deletes_what_it_owns() {
 
 #[tokio::test(start_paused = true)]
 async fn orphaned_children_stay_and_are_adopted_again() {
-    let cluster = Cluster::start().await.with_kubelet();
-    cluster.create::<Deployment>(web(2)).await;
-    cluster.rolled_out(2, "one").await;
+    let cluster = Cluster::with_web(2).await;
     let deletion = Deletion { propagation: Some(Propagation::Orphan), ..Deletion::default() };
     cluster.client.delete::<Deployment>("ns", "web", &deletion).await.unwrap();
-    cluster
-        .wait("the deployment to go", async |c| {
-            c.client.find::<Deployment>("ns", "web").await.unwrap().is_none().then_some(())
-        })
-        .await;
+    cluster.gone::<Deployment>("ns", "web").await;
     let sets = cluster.client.list::<ReplicaSet>("ns", "").await.unwrap();
     assert!(sets.len() == 1 && client::refs::controller_of(&sets[0].metadata).is_none());
     let pods: Vec<_> = cluster.pods().await.into_iter().map(|p| p.metadata.uid).collect();
@@ -216,12 +199,7 @@ async fn a_webhook_goes_with_the_role_it_belongs_to() {
     let webhook = json!({"metadata": {"name": "policies", "ownerReferences": [owner]}});
     cluster.create::<ValidatingWebhookConfiguration>(webhook).await;
     cluster.client.delete::<ClusterRole>("", "policies", &Deletion::default()).await.unwrap();
-    cluster
-        .wait("the webhook to go", async |c| {
-            let found = c.client.find::<ValidatingWebhookConfiguration>("", "policies").await.unwrap();
-            found.is_none().then_some(())
-        })
-        .await;
+    cluster.gone::<ValidatingWebhookConfiguration>("", "policies").await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -262,7 +240,7 @@ async fn an_aggregated_api_that_is_down_holds_up_only_its_own_objects() {
     cluster.objects.fail_discovery("example.com", "v1", true);
     cluster.lead(Options::default());
     cluster.delete_owner("ns", Propagation::Foreground).await;
-    cluster.owner_gone("ns").await;
+    cluster.gone::<ConfigMap>("ns", "owner").await;
     assert!(cluster.boat().await.is_some());
     cluster.objects.fail_discovery("example.com", "v1", false);
     cluster.wait("the boat to go", async |c| c.boat().await.is_none().then_some(())).await;
@@ -275,7 +253,7 @@ async fn a_namespace_stays_until_all_groups_are_discovered() {
     // Without the garbage collector, which would delete the boat after its owner.
     let _namespaces = super::restricted::Running::only(&cluster.objects, "namespace");
     cluster.client.delete::<Namespace>("", "ns", &Deletion::default()).await.unwrap();
-    cluster.owner_gone("ns").await;
+    cluster.gone::<ConfigMap>("ns", "owner").await;
     sleep(Duration::from_secs(10)).await;
     let status = cluster.client.get::<Namespace>("", "ns").await.unwrap().status.unwrap();
     let condition = status.conditions.unwrap().remove(0);
@@ -283,11 +261,7 @@ async fn a_namespace_stays_until_all_groups_are_discovered() {
     assert!(condition.message.unwrap().contains("example.com/v1"));
 
     cluster.objects.fail_discovery("example.com", "v1", false);
-    cluster
-        .wait("the namespace to go", async |c| {
-            c.client.find::<Namespace>("", "ns").await.unwrap().is_none().then_some(())
-        })
-        .await;
+    cluster.gone::<Namespace>("", "ns").await;
     assert!(cluster.boat().await.is_none());
 }
 

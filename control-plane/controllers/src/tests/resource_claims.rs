@@ -25,8 +25,7 @@ async fn allocate(cluster: &Cluster, name: &str) {
 }
 
 async fn finish(cluster: &Cluster, name: &str) {
-    let status = json!({"status": {"phase": "Succeeded"}});
-    cluster.client.patch::<Pod>("ns", name, "status", PatchType::Merge, &status).await.unwrap();
+    cluster.merge_status::<Pod>("ns", name, json!({"phase": "Succeeded"})).await;
 }
 
 async fn reserved_for(cluster: &Cluster, name: &str, count: usize) -> ResourceClaim {
@@ -62,9 +61,7 @@ async fn a_pod_gets_one_claim_from_its_template_which_goes_when_the_pod_ends() {
     reserved_for(&cluster, &name, 1).await;
     assert_eq!(cluster.client.list::<ResourceClaim>("ns", "a=b").await.unwrap().len(), 1);
     finish(&cluster, "p").await;
-    let is_gone =
-        async |c: &Cluster| c.client.list::<ResourceClaim>("ns", "").await.unwrap().is_empty().then_some(());
-    cluster.wait("the claim to go", is_gone).await;
+    cluster.all_gone::<ResourceClaim>().await;
 }
 
 #[tokio::test(start_paused = true)]

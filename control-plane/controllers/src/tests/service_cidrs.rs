@@ -37,12 +37,6 @@ impl Cluster {
         tokio::time::sleep(Duration::from_secs(100)).await;
         self.range_is_ready(name, "False").await;
     }
-
-    async fn range_goes(&self, name: &str) {
-        let is_gone =
-            async |c: &Self| c.client.find::<ServiceCIDR>("", name).await.unwrap().is_none().then_some(());
-        self.wait("the range to go", is_gone).await;
-    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -54,10 +48,10 @@ async fn a_deleted_range_stays_until_its_services_are_gone_or_in_another_one() {
     cluster.create::<Service>(service).await;
     cluster.range_is_kept("small").await;
     cluster.add_range("large", "10.8.0.0/16").await;
-    cluster.range_goes("small").await;
+    cluster.gone::<ServiceCIDR>("", "small").await;
     cluster.range_is_kept("large").await;
     cluster.client.delete::<Service>("ns", "web", &Deletion::default()).await.unwrap();
-    cluster.range_goes("large").await;
+    cluster.gone::<ServiceCIDR>("", "large").await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -71,7 +65,7 @@ async fn an_address_keeps_its_range_before_its_service_is_known() {
         .await;
     cluster.range_is_kept("more").await;
     cluster.client.delete::<IPAddress>("", "10.8.0.9", &Deletion::default()).await.unwrap();
-    cluster.range_goes("more").await;
+    cluster.gone::<ServiceCIDR>("", "more").await;
 }
 
 #[tokio::test(start_paused = true)]

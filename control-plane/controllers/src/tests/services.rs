@@ -47,11 +47,7 @@ async fn a_service_follows_its_pods() {
             .await;
     }
     cluster.client.delete::<Service>("ns", "web", &Deletion::default()).await.unwrap();
-    cluster
-        .wait("the slices to go", async |c| {
-            c.client.list::<EndpointSlice>("ns", "").await.unwrap().is_empty().then_some(())
-        })
-        .await;
+    cluster.all_gone::<EndpointSlice>().await;
 }
 
 #[tokio::test(start_paused = true)]

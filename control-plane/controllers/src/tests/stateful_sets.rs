@@ -1,6 +1,5 @@
 //! Numbered pods and their claims.
 
-use api::objects::PatchType;
 use client::typed::Deletion;
 use k8s_openapi::api::{
     apps::v1::{ControllerRevision, StatefulSet},
@@ -8,7 +7,7 @@ use k8s_openapi::api::{
 };
 use serde_json::json;
 
-use super::{Cluster, image};
+use super::{Cluster, all_run, image};
 
 #[tokio::test(start_paused = true)]
 async fn a_stateful_set_rolls_its_numbered_pods_and_keeps_its_claims() {
@@ -26,13 +25,11 @@ async fn a_stateful_set_rolls_its_numbered_pods_and_keeps_its_claims() {
             .wait("all pods to have the image", async |c| {
                 let status = c.client.get::<StatefulSet>("ns", "db").await.unwrap().status?;
                 let pods = c.pods().await;
-                let right =
-                    |p: &Pod| p.spec.as_ref().unwrap().containers[0].image.as_deref() == Some(image_name);
                 let names: Vec<_> = pods.iter().map(client::refs::name).collect();
                 (status.current_revision == status.update_revision
                     && status.ready_replicas == Some(3)
                     && names == ["db-0", "db-1", "db-2"]
-                    && pods.iter().all(right))
+                    && all_run(&pods, image_name))
                 .then_some(())
             })
             .await;
@@ -74,11 +71,7 @@ async fn claims_go_with_pods_and_sets_that_say_so() {
             .await;
     }
     cluster.client.delete::<StatefulSet>("ns", "db", &Deletion::default()).await.unwrap();
-    cluster
-        .wait("the claims to go", async |c| {
-            c.client.list::<PersistentVolumeClaim>("ns", "").await.unwrap().is_empty().then_some(())
-        })
-        .await;
+    cluster.all_gone::<PersistentVolumeClaim>().await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -93,8 +86,7 @@ async fn a_pod_is_scaled_away_although_its_claim_is_being_deleted() {
         }))
         .await;
     cluster.wait("the pod", async |c| c.pods().await.pop()).await;
-    let pending = json!({"status": {"phase": "Pending"}});
-    cluster.client.patch::<Pod>("ns", "db-0", "status", PatchType::Merge, &pending).await.unwrap();
+    cluster.merge_status::<Pod>("ns", "db-0", json!({"phase": "Pending"})).await;
     let held = json!({"metadata": {"finalizers": ["example.com/hold"]}});
     cluster.client.merge::<PersistentVolumeClaim>("ns", "data-db-0", &held).await.unwrap();
     cluster.client.delete::<PersistentVolumeClaim>("ns", "data-db-0", &Deletion::default()).await.unwrap();

@@ -100,11 +100,7 @@ async fn a_claim_gets_a_directory_and_its_data_goes_with_it() {
     assert_eq!(volume.spec.unwrap().local.unwrap().path, format!("/data/volumes/{name}"));
 
     cluster.client.delete::<PersistentVolumeClaim>("ns", "data", &Deletion::default()).await.unwrap();
-    cluster
-        .wait("the volume to go", async |c| {
-            c.client.find::<PersistentVolume>("", &name).await.unwrap().is_none().then_some(())
-        })
-        .await;
+    cluster.gone::<PersistentVolume>("", &name).await;
     let node = cluster.client.get::<Node>("", "n1").await.unwrap();
     assert_eq!(client::local_volumes::removed(&node).collect::<Vec<_>>(), [name]);
 }
