@@ -183,13 +183,8 @@ mod tests {
     const PATIENCE: Duration = Duration::from_secs(360);
 
     fn pod(name: &str, more: Value) -> Arc<Pod> {
-        let mut pod = json!({"metadata": {"name": name, "namespace": "ns"}, "spec": {"nodeName": "n", "containers": []}});
-        for (key, value) in more.as_object().unwrap() {
-            for (field, value) in value.as_object().unwrap() {
-                pod[key][field] = value.clone();
-            }
-        }
-        Arc::new(serde_json::from_value(pod).unwrap())
+        let pod = json!({"metadata": {"name": name, "namespace": "ns"}, "spec": {"nodeName": "n", "containers": []}});
+        Arc::new(serde_json::from_value(api::patch::merge(&pod, &more).unwrap()).unwrap())
     }
 
     /// What happens to the nodes `a` and `b`, of which some are wanted.

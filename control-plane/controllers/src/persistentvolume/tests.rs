@@ -1,42 +1,29 @@
+use api::patch::merge;
 use serde_json::{Value, json};
 
 use super::*;
 
 fn volume(name: &str, size: &str, more: Value) -> Arc<PersistentVolume> {
-    let mut volume = json!({
+    let volume = json!({
         "metadata": {"name": name},
         "spec": {"capacity": {"storage": size}, "accessModes": ["ReadWriteOnce"], "storageClassName": "gold"},
         "status": {"phase": "Available"},
     });
-    merge(&mut volume, &more);
-    Arc::new(serde_json::from_value(volume).unwrap())
+    Arc::new(serde_json::from_value(merge(&volume, &more).unwrap()).unwrap())
 }
 
 fn claim(more: Value) -> PersistentVolumeClaim {
-    let mut claim = json!({
+    let claim = json!({
         "metadata": {"name": "data", "namespace": "ns", "uid": "c"},
         "spec": {"accessModes": ["ReadWriteOnce"], "storageClassName": "gold",
                  "resources": {"requests": {"storage": "5Gi"}}},
     });
-    merge(&mut claim, &more);
-    serde_json::from_value(claim).unwrap()
+    serde_json::from_value(merge(&claim, &more).unwrap()).unwrap()
 }
 
 fn class(name: &str, more: Value) -> Arc<StorageClass> {
-    let mut class = json!({"metadata": {"name": name}, "provisioner": "example.com/disk"});
-    merge(&mut class, &more);
-    Arc::new(serde_json::from_value(class).unwrap())
-}
-
-fn merge(into: &mut Value, more: &Value) {
-    match (into, more) {
-        (Value::Object(into), Value::Object(more)) => {
-            for (key, value) in more {
-                merge(into.entry(key.as_str()).or_insert(Value::Null), value);
-            }
-        }
-        (into, more) => *into = more.clone(),
-    }
+    let class = json!({"metadata": {"name": name}, "provisioner": "example.com/disk"});
+    Arc::new(serde_json::from_value(merge(&class, &more).unwrap()).unwrap())
 }
 
 fn shown(step: ClaimStep) -> String {
@@ -127,9 +114,8 @@ fn a_bound_claim_notices_that_its_volume_is_gone() {
 #[test]
 fn a_volume_follows_its_claim() {
     let of = |uid: &str, more: Value| {
-        let mut all = json!({"spec": {"claimRef": {"name": "data", "namespace": "ns", "uid": uid}}});
-        merge(&mut all, &more);
-        volume("v", "5Gi", all)
+        let all = json!({"spec": {"claimRef": {"name": "data", "namespace": "ns", "uid": uid}}});
+        volume("v", "5Gi", merge(&all, &more).unwrap())
     };
     let bound = |name: &str| claim(json!({"spec": {"volumeName": name}}));
     let free = volume("v", "5Gi", json!({}));

@@ -18,7 +18,13 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use super::{Cluster, web};
-use crate::{Options, limits};
+use crate::{Options, discovery::definitions, limits};
+
+fn boat_definition(plural: &str) -> Value {
+    json!({"metadata": {"name": format!("{plural}.example.com")}, "spec": {
+        "group": "example.com", "scope": "Namespaced", "names": {"plural": plural, "kind": "Boat"},
+        "versions": [{"name": "v1", "served": true, "storage": true}]}})
+}
 
 fn boats() -> GroupVersionResource {
     GroupVersionResource::new("example.com", "v1", "boats")
@@ -27,24 +33,26 @@ fn boats() -> GroupVersionResource {
 impl Cluster {
     /// The ConfigMap `ns/owner` owns the custom resource `ns/boat`, which the new leader cannot list.
     async fn with_unlisted_dependent() -> Self {
-        let (cluster, options) = (Self::without_leader().await, WriteOptions::default());
-        let definitions =
-            GroupVersionResource::new("apiextensions.k8s.io", "v1", "customresourcedefinitions");
-        let definition = json!({"metadata": {"name": "boats.example.com"}, "spec": {
-            "group": "example.com", "scope": "Namespaced", "names": {"plural": "boats", "kind": "Boat"},
-            "versions": [{"name": "v1", "served": true, "storage": true}]}});
-        let target = Target::new(definitions, "", "");
-        cluster.objects.create(&target, definition.to_string().into(), &options).await.unwrap();
-        let owner =
-            cluster.create::<ConfigMap>(json!({"metadata": {"name": "owner", "namespace": "ns"}})).await;
-        let owner =
-            json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": owner.metadata.uid});
-        let boat = json!({"metadata": {"name": "boat", "namespace": "ns", "ownerReferences": [owner]}});
-        let target = Target::new(boats(), "ns", "");
-        cluster.objects.create(&target, boat.to_string().into(), &options).await.unwrap();
+        let cluster = Self::without_leader().await;
+        cluster.create_untyped(definitions(), "", boat_definition("boats")).await;
+        cluster.create_owned_boat().await;
         cluster.objects.fail_conversion(&boats(), true);
         cluster.lead(Options::default());
         cluster
+    }
+
+    async fn create_untyped(&self, resource: GroupVersionResource, namespace: &str, object: Value) -> Value {
+        let (target, options) = (Target::new(resource, namespace, ""), WriteOptions::default());
+        let body = self.objects.create(&target, object.to_string().into(), &options).await.unwrap();
+        serde_json::from_slice(&body).unwrap()
+    }
+
+    async fn create_owned_boat(&self) {
+        let owner = self.create::<ConfigMap>(json!({"metadata": {"name": "owner", "namespace": "ns"}})).await;
+        let owner =
+            json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": owner.metadata.uid});
+        let boat = json!({"metadata": {"name": "boat", "namespace": "ns", "ownerReferences": [owner]}});
+        self.create_untyped(boats(), "ns", boat).await;
     }
 
     async fn delete_owner(&self, namespace: &str, propagation: Propagation) {
@@ -87,8 +95,7 @@ async fn a_dependent_that_a_stale_cache_lacks_is_orphaned_too() {
     sleep(Duration::from_secs(10)).await;
     let owners = cluster.boat().await.unwrap()["metadata"]["ownerReferences"].clone();
     let late = json!({"metadata": {"name": "late", "namespace": "ns", "ownerReferences": owners}});
-    let (target, options) = (Target::new(boats(), "ns", ""), WriteOptions::default());
-    cluster.objects.create(&target, late.to_string().into(), &options).await.unwrap();
+    cluster.create_untyped(boats(), "ns", late).await;
 
     cluster.delete_owner("ns", Propagation::Orphan).await;
     cluster.gone::<ConfigMap>("ns", "owner").await;
@@ -208,8 +215,7 @@ async fn the_informer_of_a_deleted_definition_stops() {
     sleep(Duration::from_secs(60)).await;
     let cache = crate::bare::follow(cluster.controllers.informers.as_ref().unwrap(), &boats());
     assert!(!cache.has_stopped());
-    let definitions = GroupVersionResource::new("apiextensions.k8s.io", "v1", "customresourcedefinitions");
-    let target = Target::new(definitions, "", "boats.example.com");
+    let target = Target::new(definitions(), "", "boats.example.com");
     cluster.objects.delete(&target, Deletion::default().body(), &WriteOptions::default()).await.unwrap();
     sleep(limits::DISCOVERY_PERIOD * 2).await;
     assert!(cache.has_stopped());
@@ -223,13 +229,7 @@ impl Cluster {
             ApiResource::new(boats(), "Boat", true, &["get", "list", "watch", "patch", "delete"]);
         served.aggregated = true;
         cluster.objects.serve(served);
-        let owner =
-            cluster.create::<ConfigMap>(json!({"metadata": {"name": "owner", "namespace": "ns"}})).await;
-        let owner =
-            json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": owner.metadata.uid});
-        let boat = json!({"metadata": {"name": "boat", "namespace": "ns", "ownerReferences": [owner]}});
-        let (target, options) = (Target::new(boats(), "ns", ""), WriteOptions::default());
-        cluster.objects.create(&target, boat.to_string().into(), &options).await.unwrap();
+        cluster.create_owned_boat().await;
         cluster
     }
 }
@@ -265,27 +265,18 @@ async fn a_namespace_stays_until_all_groups_are_discovered() {
     assert!(cluster.boat().await.is_none());
 }
 
-fn definitions() -> GroupVersionResource {
-    GroupVersionResource::new("apiextensions.k8s.io", "v1", "customresourcedefinitions")
-}
-
 impl Cluster {
     /// Defines the kind Boat under this plural, and waits until the collector follows it.
     async fn define_boats(&self, plural: &str) {
-        let definition = json!({"metadata": {"name": format!("{plural}.example.com")}, "spec": {
-            "group": "example.com", "scope": "Namespaced", "names": {"plural": plural, "kind": "Boat"},
-            "versions": [{"name": "v1", "served": true, "storage": true}]}});
-        let (target, options) = (Target::new(definitions(), "", ""), WriteOptions::default());
-        self.objects.create(&target, definition.to_string().into(), &options).await.unwrap();
+        self.create_untyped(definitions(), "", boat_definition(plural)).await;
         sleep(Duration::from_secs(1)).await;
     }
 
     /// The Boat `ns/boat` owns the ConfigMap `ns/cargo`.
     async fn create_boat_with_cargo(&self, plural: &str) {
-        let target = Target::new(GroupVersionResource::new("example.com", "v1", plural), "ns", "");
-        let boat = json!({"metadata": {"name": "boat", "namespace": "ns"}}).to_string();
-        let boat = self.objects.create(&target, boat.into(), &WriteOptions::default()).await.unwrap();
-        let uid = serde_json::from_slice::<Value>(&boat).unwrap()["metadata"]["uid"].take();
+        let resource = GroupVersionResource::new("example.com", "v1", plural);
+        let boat = json!({"metadata": {"name": "boat", "namespace": "ns"}});
+        let uid = self.create_untyped(resource, "ns", boat).await["metadata"]["uid"].clone();
         let owner = json!({"apiVersion": "example.com/v1", "kind": "Boat", "name": "boat", "uid": uid});
         let metadata = json!({"name": "cargo", "namespace": "ns", "ownerReferences": [owner]});
         self.create::<ConfigMap>(json!({"metadata": metadata})).await;
