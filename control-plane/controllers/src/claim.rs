@@ -19,7 +19,7 @@ use k8s_openapi::{
 };
 use serde_json::{Value, json};
 
-use crate::pods::Pod;
+use crate::{pods::Pod, writes::if_found};
 
 /// What can be adopted.
 pub(crate) trait Child: Object {
@@ -122,22 +122,14 @@ pub(crate) async fn settle_holding<O: Object, K: Object>(
     mine.retain(|child| child.metadata().namespace == owner.metadata().namespace);
     for child in &claim.release {
         let owners = without(child.metadata().owner_references.as_deref().unwrap_or(&[]), refs::uid(owner));
-        let released = client.merge_seen(&**child, links(&**child, owners, finalizer, false)).await;
-        if let Err(error) = released
-            && !error.is_not_found()
-        {
-            return Err(error);
-        }
+        if_found(client.merge_seen(&**child, links(&**child, owners, finalizer, false)).await)?;
     }
     if !claim.adopt.is_empty() && may_adopt(client, owner).await? {
         for orphan in &claim.adopt {
             let mut owners = orphan.metadata().owner_references.clone().unwrap_or_default();
             owners.push(refs::controller_reference(owner));
-            match client.merge_seen(&**orphan, links(&**orphan, owners, finalizer, true)).await {
-                Ok(adopted) => mine.push(Arc::new(adopted)),
-                Err(error) if error.is_not_found() => {}
-                Err(error) => return Err(error),
-            }
+            let adopted = client.merge_seen(&**orphan, links(&**orphan, owners, finalizer, true)).await;
+            mine.extend(if_found(adopted)?.map(Arc::new));
         }
     }
     Ok(mine)

@@ -2,14 +2,17 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use client::{Client, Error, Informer, Object, ObjectKey, refs, typed::Deletion};
+use client::{Client, Error, Informer, Object, refs};
 use k8s_openapi::{
     api::{apps::v1::ControllerRevision, core::v1::PodTemplateSpec},
     apimachinery::pkg::runtime::RawExtension,
 };
 use serde_json::{Value, json};
 
-use crate::template::{comparable, template_hash};
+use crate::{
+    template::{comparable, template_hash},
+    writes::{delete_seen, if_found},
+};
 
 /// Label of pods and revisions that names the revision.
 pub(crate) const HASH_LABEL: &str = "controller-revision-hash";
@@ -137,12 +140,7 @@ pub(crate) async fn prune(
     let is_live = |r: &Arc<ControllerRevision>| live.contains(hash(r)) || live.contains(refs::name(&**r));
     let idle: Vec<_> = history.older.iter().filter(|r| !is_live(r)).collect();
     for revision in idle.iter().take(idle.len().saturating_sub(limit)) {
-        let key = ObjectKey::of(&revision.metadata);
-        let deletion = Deletion::of_uid(refs::uid(&***revision));
-        match client.delete::<ControllerRevision>(&key.namespace, &key.name, &deletion).await {
-            Err(error) if !error.is_not_found() => return Err(error),
-            _ => {}
-        }
+        if_found(delete_seen(client, &***revision).await)?;
     }
     Ok(())
 }

@@ -99,6 +99,7 @@ mod template;
 mod tests;
 mod volumeexpand;
 mod volumeprotection;
+mod writes;
 
 pub use catalog::{GROUP, all, generic};
 pub use certificates::AuthorityError;

@@ -18,7 +18,7 @@ use super::{
     BY_VOLUME, Controller,
     plan::{self, Host, State, Step, World},
 };
-use crate::{limits, pods::Pod};
+use crate::{limits, pods::Pod, writes::if_found};
 
 /// Whom the nodes' pods are, by nodes.
 type Wanted = BTreeMap<String, Vec<Arc<Pod>>>;
@@ -128,14 +128,10 @@ impl Controller {
 
     async fn detach(&self, subject: &Subject<'_>, node: &str) -> Result<(), Error> {
         self.tell(subject, node, false).await?;
-        match self
-            .client
-            .delete::<VolumeAttachment>("", &subject.attachment(node), &Deletion::default())
-            .await
+        let name = subject.attachment(node);
+        if if_found(self.client.delete::<VolumeAttachment>("", &name, &Deletion::default()).await)?.is_some()
         {
-            Ok(()) => info!(volume = refs::name(subject.volume), node, "a volume is to be detached"),
-            Err(error) if error.is_not_found() => {}
-            Err(error) => return Err(error),
+            info!(volume = refs::name(subject.volume), node, "a volume is to be detached");
         }
         Ok(())
     }

@@ -10,14 +10,16 @@ use client::{
     Client, Context, Error, Informer, ObjectKey, Queue, Rights, clock,
     driver::{After, Reconcile, after, enqueue, enqueue_changes},
     informer::Selection,
-    refs,
-    typed::Deletion,
 };
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use serde_json::json;
 
 use self::plan::Plan;
-use crate::{Options, catalog::READ};
+use crate::{
+    Options,
+    catalog::READ,
+    writes::{delete_seen, if_found},
+};
 
 const PUBLIC_NAMESPACE: &str = "kube-public";
 const CLUSTER_INFO: &str = "cluster-info";
@@ -102,11 +104,7 @@ impl Reconcile for Cleaner {
         let tokens = Vec::from_iter(self.tokens.get(key));
         let plan = Plan::new(&tokens, None, clock::now());
         for token in plan.expired {
-            let deletion = Deletion::of_uid(refs::uid(token));
-            match self.client.delete::<Secret>(NAMESPACE, refs::name(token), &deletion).await {
-                Err(error) if !error.is_not_found() => return Err(error),
-                Ok(()) | Err(_) => {}
-            }
+            if_found(delete_seen(&self.client, token).await)?;
         }
         Ok(plan.next_expiration.map_or(After::Change, after))
     }

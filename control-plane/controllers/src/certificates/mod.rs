@@ -16,7 +16,6 @@ use client::{
     Client, Context, Error, Informer, ObjectKey, Queue, Rights, clock,
     driver::{After, Reconcile, after, enqueue_changes},
     refs,
-    typed::Deletion,
 };
 use jiff::Timestamp;
 use k8s_openapi::{
@@ -33,7 +32,7 @@ pub(crate) use self::sign::Authority;
 pub use self::sign::Error as AuthorityError;
 #[cfg(test)]
 pub(crate) use self::sign::tests;
-use crate::{Options, catalog::READ};
+use crate::{Options, catalog::READ, writes::delete_seen};
 
 /// Which of the three a controller is.
 #[derive(Clone, Copy, PartialEq)]
@@ -131,8 +130,7 @@ impl Reconcile for Controller {
         let is_obsolete = obsolete.is_some_and(|at| at < clock::now());
         match (self.role, is_obsolete) {
             (Role::Cleaner, true) => {
-                let deletion = Deletion::of_uid(refs::uid(&*object));
-                self.client.delete::<CertificateSigningRequest>("", &key.name, &deletion).await?;
+                delete_seen(&self.client, &*object).await?;
             }
             (Role::Cleaner, false) => return Ok(obsolete.map_or(After::Change, after)),
             (Role::Approver | Role::Signer, true) => {}

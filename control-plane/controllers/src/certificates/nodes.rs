@@ -9,7 +9,7 @@ use api::{
     identity::{self, RESERVED},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use client::{Client, Error, refs, typed::Deletion, volumes::annotation};
+use client::{Client, Error, refs, volumes::annotation};
 use k8s_openapi::{
     api::{
         certificates::v1::CertificateSigningRequest,
@@ -18,7 +18,10 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 
-use crate::joining::{CONTROL_PLANE, JOIN_KEY, LEFT_NAMESPACE, NODE_TOKENS, SERVER_TOKENS};
+use crate::{
+    joining::{CONTROL_PLANE, JOIN_KEY, LEFT_NAMESPACE, NODE_TOKENS, SERVER_TOKENS},
+    writes::{delete_seen, if_found},
+};
 
 /// Why a request for a client certificate is denied although its author may make such requests; `None` if it is to be approved.
 pub(super) async fn objection(
@@ -81,10 +84,8 @@ async fn reserve(client: &Client, node: &Node) -> Result<Option<String>, Error> 
         )));
     }
     let Some(left) = left else { return Ok(None) };
-    match client.delete::<ConfigMap>(LEFT_NAMESPACE, name, &Deletion::of_uid(refs::uid(&left))).await {
-        Err(error) if !error.is_not_found() => Err(error),
-        Ok(()) | Err(_) => Ok(None),
-    }
+    if_found(delete_seen(client, &left).await)?;
+    Ok(None)
 }
 
 pub(super) fn no_node(name: &str) -> String {

@@ -7,12 +7,11 @@ use client::{
     driver::{After, Reconcile, enqueue},
     informer::Selection,
     refs,
-    typed::Deletion,
 };
 use k8s_openapi::api::certificates::v1::ClusterTrustBundle;
 use tokio::sync::watch;
 
-use crate::{ClusterCa, Options, discovery::when_served};
+use crate::{ClusterCa, Options, discovery::when_served, writes::delete_seen};
 
 const SIGNER: &str = "kubernetes.io/kube-apiserver-serving";
 
@@ -78,8 +77,7 @@ impl Reconcile for Publisher {
         }
         for other in self.bundles.list() {
             if refs::name(&*other) != name {
-                let deletion = Deletion::of_uid(refs::uid(&*other));
-                self.client.delete::<ClusterTrustBundle>("", refs::name(&*other), &deletion).await?;
+                delete_seen(&self.client, &*other).await?;
             }
         }
         Ok(After::Change)

@@ -12,7 +12,7 @@ use super::{
     Controller,
     plan::{Plan, reference},
 };
-use crate::podcontrol::why;
+use crate::{podcontrol::why, writes::if_found};
 
 impl Controller {
     pub(super) async fn apply(&self, cron: &CronJob, mut plan: Plan) -> Result<After, Error> {
@@ -66,13 +66,10 @@ impl Controller {
     async fn delete(&self, cron: &CronJob, job: &Job) -> Result<(), Error> {
         let background = Some(Propagation::Background);
         let deletion = Deletion { propagation: background, ..Deletion::of_uid(refs::uid(job)) };
-        match self.client.delete::<Job>(refs::namespace(job), refs::name(job), &deletion).await {
-            Ok(()) => {
-                self.recorder.normal(cron, "SuccessfulDelete", format!("Deleted job {}", refs::name(job)));
-                Ok(())
-            }
-            Err(error) if error.is_not_found() => Ok(()),
-            Err(error) => Err(error),
+        let deleted = self.client.delete::<Job>(refs::namespace(job), refs::name(job), &deletion).await;
+        if if_found(deleted)?.is_some() {
+            self.recorder.normal(cron, "SuccessfulDelete", format!("Deleted job {}", refs::name(job)));
         }
+        Ok(())
     }
 }

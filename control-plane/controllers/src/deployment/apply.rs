@@ -1,6 +1,6 @@
 //! Makes a plan true: writes ReplicaSets, the revision and the status, and says so in events.
 
-use client::{Error, clock, driver::After, refs, typed::Deletion};
+use client::{Error, clock, driver::After, refs};
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentStatus, ReplicaSet};
 use serde_json::json;
 
@@ -9,7 +9,10 @@ use super::{
     plan::{Action, Plan},
     revision, rolling, status,
 };
-use crate::podcontrol::why;
+use crate::{
+    podcontrol::why,
+    writes::{delete_seen, if_found},
+};
 
 impl Controller {
     pub(super) async fn apply(&self, deployment: &Deployment, plan: Plan) -> Result<After, Error> {
@@ -17,7 +20,7 @@ impl Controller {
             match action {
                 Action::Create(set) => self.create(deployment, set).await?,
                 Action::Change { set, from } => self.change(deployment, set, *from).await?,
-                Action::Delete(set) => self.delete(set).await?,
+                Action::Delete(set) => if_found(delete_seen(&self.client, &**set).await).map(drop)?,
                 Action::Revise(revision) => self.revise(deployment, *revision).await?,
             }
         }
@@ -83,14 +86,6 @@ impl Controller {
         let direction = if to > from { "up" } else { "down" };
         let message = format!("Scaled {direction} replica set {} from {from} to {to}", refs::name(set));
         self.recorder.normal(deployment, "ScalingReplicaSet", message);
-    }
-
-    async fn delete(&self, set: &ReplicaSet) -> Result<(), Error> {
-        let deletion = Deletion::of_uid(refs::uid(set));
-        match self.client.delete::<ReplicaSet>(refs::namespace(set), refs::name(set), &deletion).await {
-            Err(error) if !error.is_not_found() => Err(error),
-            _ => Ok(()),
-        }
     }
 
     async fn revise(&self, deployment: &Deployment, revision: i64) -> Result<(), Error> {

@@ -13,7 +13,6 @@ use client::{
     driver::{After, Reconcile, after, enqueue, enqueue_changes},
     events::Recorder,
     refs,
-    typed::Deletion,
 };
 use k8s_openapi::api::resource::v1::{DeviceTaintRule, ResourceClaim, ResourceSlice};
 
@@ -21,6 +20,7 @@ use crate::{
     Options,
     catalog::READ,
     pods::{self, Pod},
+    writes::delete_seen,
 };
 
 /// Name of the indexes of slices and of claims by `driver/pool`.
@@ -120,9 +120,7 @@ impl Controller {
         let message = "Device Taint manager: deleting due to NoExecute taint";
         let marked = pods::disrupted(pod, "DeletionByDeviceTaintManager", message, clock::now());
         pods::write_state(&self.client, &marked).await?;
-        self.client
-            .delete::<Pod>(refs::namespace(pod), refs::name(pod), &Deletion::of_uid(refs::uid(pod)))
-            .await?;
+        delete_seen(&self.client, pod).await?;
         self.recorder.normal(pod, "DeviceTaintManagerEviction", "Marking for deletion");
         Ok(())
     }

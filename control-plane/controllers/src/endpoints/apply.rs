@@ -2,11 +2,8 @@
 
 use std::sync::Arc;
 
-use client::{Error, ObjectKey, refs, typed::Deletion};
-use k8s_openapi::api::{
-    core::v1::{Endpoints, Service},
-    discovery::v1::EndpointSlice,
-};
+use client::{Client, Error, ObjectKey, refs, typed::Deletion};
+use k8s_openapi::api::{core::v1::Service, discovery::v1::EndpointSlice};
 
 use super::{
     Controller,
@@ -16,6 +13,7 @@ use super::{
 use crate::{
     podcontrol::why,
     pods::{Pod, node_name},
+    writes::{delete_seen, if_found},
 };
 
 impl Controller {
@@ -62,14 +60,7 @@ impl Controller {
             let made = self.client.update(slice).await?;
             self.written.note(key, refs::revision(&made.metadata));
         }
-        for slice in &plan.delete {
-            let deletion = Deletion::of_uid(refs::uid(&**slice));
-            match self.client.delete::<EndpointSlice>(&key.namespace, refs::name(&**slice), &deletion).await {
-                Err(error) if !error.is_not_found() => return Err(error),
-                _ => {}
-            }
-        }
-        Ok(())
+        delete_slices(&self.client, key, &plan.delete).await
     }
 
     fn managed_slices(&self, service: &Service) -> Vec<Arc<EndpointSlice>> {
@@ -105,10 +96,22 @@ impl Controller {
         let Some(endpoints) = self.endpoints.get(key).filter(|e| legacy::is_managed(e)) else {
             return Ok(());
         };
-        let deletion = Deletion::of_uid(refs::uid(&*endpoints));
-        match self.client.delete::<Endpoints>(&key.namespace, &key.name, &deletion).await {
+        match delete_seen(&self.client, &*endpoints).await {
             Err(error) if !error.is_not_found() && !error.is_conflict() => Err(error),
             _ => Ok(()),
         }
     }
+}
+
+/// Deletes slices of a Service, in its own namespace only.
+pub(crate) async fn delete_slices(
+    client: &Client,
+    service: &ObjectKey,
+    slices: &[Arc<EndpointSlice>],
+) -> Result<(), Error> {
+    for slice in slices {
+        let deletion = Deletion::of_uid(refs::uid(&**slice));
+        if_found(client.delete::<EndpointSlice>(&service.namespace, refs::name(&**slice), &deletion).await)?;
+    }
+    Ok(())
 }

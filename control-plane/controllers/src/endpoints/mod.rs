@@ -25,6 +25,7 @@ use k8s_openapi::api::{
 };
 
 pub(crate) use self::{
+    apply::delete_slices,
     backends::Port,
     slices::{MANAGED_BY, SERVICE_NAME, slice_port, slice_ports},
 };

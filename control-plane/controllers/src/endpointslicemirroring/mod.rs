@@ -14,7 +14,6 @@ use client::{
     driver::{After, Reconcile, enqueue, enqueue_changes},
     events::Recorder,
     refs,
-    typed::Deletion,
 };
 use k8s_openapi::api::{
     core::v1::{Endpoints, Service},
@@ -24,7 +23,7 @@ use k8s_openapi::api::{
 use crate::{
     Options,
     catalog::READ,
-    endpoints::{MANAGED_BY, SERVICE_NAME},
+    endpoints::{MANAGED_BY, SERVICE_NAME, delete_slices},
     limits,
 };
 
@@ -109,7 +108,7 @@ impl Reconcile for Controller {
         let endpoints = self.endpoints.get(key).filter(|endpoints| is_wanted && is_for_us(endpoints));
         let existing = self.slices.by_index(MIRRORED, &key.to_string());
         let Some(endpoints) = endpoints else {
-            self.delete(key, &existing).await?;
+            delete_slices(&self.client, key, &existing).await?;
             return Ok(After::Change);
         };
         let plan = plan::plan(&endpoints, &existing);
@@ -135,20 +134,7 @@ impl Reconcile for Controller {
             let made = self.client.update(slice).await?;
             self.written.note(key, refs::revision(&made.metadata));
         }
-        self.delete(key, &plan.delete).await?;
+        delete_slices(&self.client, key, &plan.delete).await?;
         Ok(After::Change)
-    }
-}
-
-impl Controller {
-    async fn delete(&self, key: &ObjectKey, slices: &[Arc<EndpointSlice>]) -> Result<(), Error> {
-        for slice in slices {
-            let deletion = Deletion::of_uid(refs::uid(&**slice));
-            match self.client.delete::<EndpointSlice>(&key.namespace, refs::name(&**slice), &deletion).await {
-                Err(error) if !error.is_not_found() => return Err(error),
-                _ => {}
-            }
-        }
-        Ok(())
     }
 }

@@ -14,7 +14,7 @@ use super::{
     Controller,
     plan::{self, FINALIZER, Provision, Reprieve, Retire},
 };
-use crate::limits;
+use crate::{limits, writes::if_found};
 
 impl Controller {
     pub(super) async fn provision(&self, claim: &PersistentVolumeClaim) -> Result<After, Error> {
@@ -80,20 +80,13 @@ impl Controller {
                     }
                     let key = format!("{}{}", local_volumes::REMOVED, refs::name(&volume));
                     let patch = json!({"metadata": {"annotations": {key: ""}}});
-                    match self.client.merge::<Node>("", refs::name(&*node), &patch).await {
-                        Err(error) if !error.is_not_found() => return Err(error),
-                        _ => {}
-                    }
+                    if_found(self.client.merge::<Node>("", refs::name(&*node), &patch).await)?;
                 }
             }
             Retire::Forget => {}
         }
-        let left: Vec<&String> =
-            volume.metadata.finalizers.iter().flatten().filter(|finalizer| *finalizer != FINALIZER).collect();
-        match self.client.merge_seen(&volume, json!({"metadata": {"finalizers": left}})).await {
-            Err(error) if !error.is_not_found() => Err(error),
-            _ => Ok(After::Change),
-        }
+        client::finalizer::remove(&self.client, &volume, FINALIZER).await?;
+        Ok(After::Change)
     }
 
     /// When to look again at a released volume that is not to go yet.

@@ -19,6 +19,7 @@ use super::{
 use crate::{
     discovery::{self, proves_absence},
     limits,
+    writes::if_found,
 };
 
 /// Resources worked on at the same time.
@@ -28,10 +29,8 @@ impl Controller {
     pub(super) async fn apply(&self, namespace: &Namespace) -> Result<After, Error> {
         let remains = self.delete_content(refs::name(namespace)).await;
         if remains.is_nothing() {
-            return match self.client.replace(&plan::let_go(namespace), "finalize").await {
-                Err(error) if !error.is_not_found() => Err(error),
-                _ => Ok(After::Change),
-            };
+            if_found(self.client.replace(&plan::let_go(namespace), "finalize").await)?;
+            return Ok(After::Change);
         }
         let changed = plan::with_status(namespace, &remains, clock::now());
         if changed != *namespace {

@@ -8,8 +8,6 @@ use async_trait::async_trait;
 use client::{
     Client, Context, Error, Informer, ObjectKey, Queue, Rights,
     driver::{After, Reconcile, enqueue_changes},
-    refs,
-    typed::Deletion,
 };
 use k8s_openapi::{
     api::core::v1::{ConfigMap, Node},
@@ -20,6 +18,7 @@ use crate::{
     Options,
     catalog::READ,
     joining::{JOIN_KEY, LEAVING, LEFT_NAMESPACE},
+    writes::{delete_seen, if_found},
 };
 
 struct Controller {
@@ -65,9 +64,7 @@ impl Reconcile for Controller {
         if node.metadata.deletion_timestamp.is_some() {
             return Ok(After::Change);
         }
-        match self.client.delete::<Node>("", &key.name, &Deletion::of_uid(refs::uid(&*node))).await {
-            Err(error) if !error.is_not_found() => Err(error),
-            Ok(()) | Err(_) => Ok(After::Change),
-        }
+        if_found(delete_seen(&self.client, &*node).await)?;
+        Ok(After::Change)
     }
 }

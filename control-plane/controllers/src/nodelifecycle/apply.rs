@@ -2,12 +2,15 @@
 
 use std::{sync::Arc, time::Duration};
 
-use client::{Error, clock, events::EventType, refs, typed::Deletion};
+use client::{Error, clock, events::EventType, refs};
 use k8s_openapi::api::core::v1::{Node, ObjectReference};
 use serde_json::json;
 
 use super::{Controller, evict, health, health::Liveness, taints, taints::Eviction};
-use crate::pods::{self, BY_NODE, Pod};
+use crate::{
+    pods::{self, BY_NODE, Pod},
+    writes::{delete_seen, if_found},
+};
 
 impl Controller {
     /// Answers when the next pod must leave.
@@ -49,13 +52,11 @@ impl Controller {
         if pods::condition(pod, "DisruptionTarget").is_none_or(|c| c.status != "True") {
             let message = "Taint manager: deleting due to NoExecute taint";
             let marked = pods::disrupted(pod, "DeletionByTaintManager", message, clock::now());
-            match pods::write_state(&self.client, &marked).await {
-                Err(error) if error.is_not_found() => return Ok(()),
-                Err(error) => return Err(error),
-                Ok(()) => {}
+            if if_found(pods::write_state(&self.client, &marked).await)?.is_none() {
+                return Ok(());
             }
         }
-        match self.client.delete::<Pod>(namespace, name, &Deletion::of_uid(refs::uid(&**pod))).await {
+        match delete_seen(&self.client, &**pod).await {
             Ok(()) => {
                 let message = format!("Marking for deletion Pod {namespace}/{name}");
                 self.recorder.normal(&**pod, "TaintManagerEviction", message);

@@ -1,6 +1,5 @@
 //! Writes what the plans say. Every write is refused if its object is not the one that was seen.
 
-use api::objects::PatchType;
 use client::{
     Error, Object, ObjectKey,
     events::EventType,
@@ -16,6 +15,7 @@ use super::{
     Controller, Item,
     plan::{self, ClaimStep, News, Reclaim, VolumeStep, World},
 };
+use crate::writes::merge_status;
 
 /// Where provisioners read that they are asked; the second name is that of old ones.
 const ASKED: [&str; 2] = [PROVISIONER, "volume.beta.kubernetes.io/storage-provisioner"];
@@ -126,7 +126,7 @@ impl Controller {
         if wanted.as_object().is_some_and(|wanted| wanted.iter().all(is_there)) {
             return Ok(());
         }
-        let changed = self.patch_status(claim, wanted).await?;
+        let changed = merge_status(&self.client, claim, wanted).await?;
         self.note_claim(&changed);
         Ok(())
     }
@@ -211,19 +211,9 @@ impl Controller {
             return Ok(volume.clone());
         }
         let message = Some(message).filter(|message| !message.is_empty());
-        let changed = self.patch_status(volume, json!({"phase": phase, "message": message})).await?;
+        let changed = merge_status(&self.client, volume, json!({"phase": phase, "message": message})).await?;
         self.note_volume(&changed);
         Ok(changed)
-    }
-
-    async fn patch_status<K: Object>(&self, object: &K, status: Value) -> Result<K, Error> {
-        let meta = object.metadata();
-        let patch = json!({
-            "metadata": {"uid": meta.uid, "resourceVersion": meta.resource_version},
-            "status": status,
-        });
-        let (namespace, name) = (refs::namespace(object), refs::name(object));
-        self.client.patch(namespace, name, "status", PatchType::Merge, &patch).await
     }
 
     fn report<K: Object>(&self, about: &K, news: &News) {

@@ -20,6 +20,7 @@ use crate::{
     catalog::READ,
     limits,
     pods::{self, Pod},
+    writes::if_found,
 };
 
 /// Index of the pods that have ended or are being deleted, under the empty value.
@@ -111,10 +112,7 @@ impl Controller {
         let (namespace, name) = (refs::namespace(pod), refs::name(pod));
         if !pods::is_terminal(pod) {
             // There is no node that would say so, and its owner may wait for it.
-            match pods::write_state(&self.client, &failed(pod, why)).await {
-                Err(error) if !error.is_not_found() => return Err(error),
-                _ => {}
-            }
+            if_found(pods::write_state(&self.client, &failed(pod, why)).await)?;
         }
         if why == plan::Why::NodeGone {
             let message = format!("PodGC: node {} no longer exists", pods::node_name(pod));

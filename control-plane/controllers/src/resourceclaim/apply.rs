@@ -10,7 +10,6 @@ use client::{
     error::chain,
     events::Recorder,
     refs,
-    typed::Deletion,
 };
 use k8s_openapi::api::{
     core::v1::PodResourceClaimStatus,
@@ -19,7 +18,10 @@ use k8s_openapi::api::{
 use serde_json::{Value, json};
 
 use super::plan::{self, Need};
-use crate::pods::{self, Pod};
+use crate::{
+    pods::{self, Pod},
+    writes::{delete_seen, merge_status},
+};
 
 /// When to look again whether the cache shows a claim that was just made. Its arrival usually comes first.
 const CACHE_RECHECK: Duration = Duration::from_secs(1);
@@ -118,7 +120,7 @@ impl ForPods {
                     name,
                     uid,
                 });
-                write_status(&self.client, &claim, json!({"reservedFor": consumers})).await?;
+                merge_status(&self.client, &*claim, json!({"reservedFor": consumers})).await?;
             }
         }
         Ok(())
@@ -152,7 +154,7 @@ impl Reconcile for Release {
             if release.deallocates {
                 status["allocation"] = Value::Null;
             }
-            claim = Arc::new(write_status(&self.client, &claim, status).await?);
+            claim = Arc::new(merge_status(&self.client, &*claim, status).await?);
         }
         if release.removes_finalizer {
             let others: Vec<&String> =
@@ -167,8 +169,7 @@ impl Reconcile for Release {
             pod.is_some_and(|pod| refs::uid(&*pod) == owner.uid && plan::is_done(&pod))
         });
         if has_ended && remaining.is_empty() && !refs::is_terminating(&*claim) {
-            let deletion = Deletion::of_uid(refs::uid(&*claim));
-            self.client.delete::<ResourceClaim>(&key.namespace, &key.name, &deletion).await?;
+            delete_seen(&self.client, &*claim).await?;
         }
         Ok(after)
     }
@@ -195,12 +196,4 @@ impl Release {
         }
         Ok(is_needed)
     }
-}
-
-/// Refused if the claim has changed since it was seen.
-async fn write_status(client: &Client, seen: &ResourceClaim, status: Value) -> Result<ResourceClaim, Error> {
-    let meta = &seen.metadata;
-    let patch =
-        json!({"metadata": {"uid": meta.uid, "resourceVersion": meta.resource_version}, "status": status});
-    client.patch(refs::namespace(seen), refs::name(seen), "status", PatchType::Merge, &patch).await
 }

@@ -11,8 +11,7 @@ use client::{
     Client, Context, Error, Informer, ObjectKey, Queue, Rights,
     driver::{After, Reconcile, enqueue, enqueue_changes},
     informer::Selection,
-    refs,
-    typed::{self, Deletion},
+    refs, typed,
 };
 use k8s_openapi::{
     ByteString,
@@ -21,7 +20,7 @@ use k8s_openapi::{
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
-use crate::{ClusterCa, Options, catalog::READ};
+use crate::{ClusterCa, Options, catalog::READ, writes::delete_seen};
 
 struct Controller {
     client: Client,
@@ -72,13 +71,10 @@ impl Reconcile for Controller {
         };
         match self.account_uid(&secret).await? {
             Some(uid) => self.fill(&secret, &uid).await?,
-            None => {
-                let deletion = Deletion::of_uid(refs::uid(&*secret));
-                match self.client.delete::<Secret>(&key.namespace, &key.name, &deletion).await {
-                    Err(error) if !error.is_not_found() && !error.is_conflict() => return Err(error),
-                    Ok(()) | Err(_) => {}
-                }
-            }
+            None => match delete_seen(&self.client, &*secret).await {
+                Err(error) if !error.is_not_found() && !error.is_conflict() => return Err(error),
+                Ok(()) | Err(_) => {}
+            },
         }
         Ok(After::Change)
     }

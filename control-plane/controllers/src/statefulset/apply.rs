@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use client::{Error, ObjectKey, clock, driver::After, refs, typed::Deletion};
+use client::{Error, ObjectKey, clock, driver::After, refs};
 use k8s_openapi::api::{
     apps::v1::StatefulSet,
     core::v1::{PersistentVolumeClaim, PodTemplateSpec},
@@ -18,6 +18,7 @@ use crate::{
     history::{self, History},
     podcontrol::why,
     pods::{self, Pod},
+    writes::{delete_seen, if_found},
 };
 
 impl Controller {
@@ -137,31 +138,20 @@ impl Controller {
             };
             if let Some(owners) = owners {
                 let patch = json!({"metadata": {"ownerReferences": owners}});
-                match self.client.merge_seen(&*claim, patch).await {
-                    Err(error) if !error.is_not_found() => return Err(error),
-                    _ => {}
-                }
+                if_found(self.client.merge_seen(&*claim, patch).await)?;
             }
         }
         Ok(())
     }
 
     async fn delete(&self, set: &StatefulSet, doomed: &Pod) -> Result<(), Error> {
-        let deletion = Deletion::of_uid(refs::uid(doomed));
-        match self.client.delete::<Pod>(refs::namespace(doomed), refs::name(doomed), &deletion).await {
-            Ok(()) => {
-                self.expectations.deleted(&ObjectKey::of(&set.metadata), std::iter::once(doomed));
-                let message = format!(
-                    "Delete Pod {} in StatefulSet {} successful",
-                    refs::name(doomed),
-                    refs::name(set)
-                );
-                self.recorder.normal(set, "SuccessfulDelete", message);
-                Ok(())
-            }
-            Err(error) if error.is_not_found() => Ok(()),
-            Err(error) => Err(error),
+        if if_found(delete_seen(&self.client, doomed).await)?.is_some() {
+            self.expectations.deleted(&ObjectKey::of(&set.metadata), std::iter::once(doomed));
+            let message =
+                format!("Delete Pod {} in StatefulSet {} successful", refs::name(doomed), refs::name(set));
+            self.recorder.normal(set, "SuccessfulDelete", message);
         }
+        Ok(())
     }
 }
 

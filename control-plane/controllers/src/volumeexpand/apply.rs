@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use api::objects::PatchType;
 use client::{
     Error, clock,
     driver::After,
@@ -11,13 +10,13 @@ use client::{
     volumes::{self, PRE_RESIZE_CAPACITY, annotation},
 };
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::{
     Controller,
     plan::{self, Step},
 };
-use crate::limits;
+use crate::{limits, writes::merge_status};
 
 impl Controller {
     pub(super) async fn apply(
@@ -75,7 +74,7 @@ impl Controller {
             "allocatedResourceStatuses": {"storage": plan::NODE_PENDING},
             "conditions": plan::pending(claim, clock::time()),
         });
-        self.put_status(claim, status).await
+        merge_status(&self.client, claim, status).await.map(|_| After::Change)
     }
 
     async fn finish(&self, claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Result<After, Error> {
@@ -93,20 +92,9 @@ impl Controller {
             "allocatedResourceStatuses": {"storage": null},
             "conditions": plan::settled(claim),
         });
-        let after = self.put_status(claim, status).await?;
+        merge_status(&self.client, claim, status).await?;
         let message = format!("MountVolume.NodeExpandVolume succeeded for volume {:?}", refs::name(volume));
         self.recorder.normal(claim, "FileSystemResizeSuccessful", message);
-        Ok(after)
-    }
-
-    async fn put_status(&self, claim: &PersistentVolumeClaim, status: Value) -> Result<After, Error> {
-        let patch = json!({
-            "metadata": {"uid": claim.metadata.uid, "resourceVersion": claim.metadata.resource_version},
-            "status": status,
-        });
-        let (namespace, name) = (refs::namespace(claim), refs::name(claim));
-        let patched =
-            self.client.patch::<PersistentVolumeClaim>(namespace, name, "status", PatchType::Merge, &patch);
-        patched.await.map(|_| After::Change)
+        Ok(After::Change)
     }
 }

@@ -11,6 +11,7 @@ use routes::gateway::{CONTROLLER, Objects, Placement, kinds::Gateway};
 use serde_json::{Value, json};
 
 use super::{Controller, service};
+use crate::writes::if_found;
 
 impl Controller {
     /// Takes the next step towards the Service of a Gateway. Each write brings another pass.
@@ -79,10 +80,7 @@ impl Controller {
     }
 
     async fn delete<K: Object>(&self, object: &K) -> Result<(), Error> {
-        match self.client.delete::<K>(refs::namespace(object), refs::name(object), &Deletion::default()).await
-        {
-            Err(error) if !error.is_not_found() => Err(error),
-            _ => Ok(()),
-        }
+        let (namespace, name) = (refs::namespace(object), refs::name(object));
+        if_found(self.client.delete::<K>(namespace, name, &Deletion::default()).await).map(drop)
     }
 }
