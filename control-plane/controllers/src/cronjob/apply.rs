@@ -17,12 +17,8 @@ use crate::{podcontrol::why, writes::if_found};
 impl Controller {
     pub(super) async fn apply(&self, cron: &CronJob, mut plan: Plan) -> Result<After, Error> {
         let key = ObjectKey::of(&cron.metadata);
-        for (warning, reason, message) in &plan.events {
-            if *warning {
-                self.recorder.warning(cron, reason, message);
-            } else {
-                self.recorder.normal(cron, reason, message);
-            }
+        for (kind, reason, message) in &plan.events {
+            self.recorder.event(&refs::object_reference(cron), *kind, reason, message);
         }
         for job in &plan.delete {
             self.delete(cron, job).await?;

@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 use api::schedule::{Schedule, local_time, time_zone};
 use client::{
     clock::whole_seconds,
+    events::EventType::{self, Normal, Warning},
     refs::{self, object_reference},
 };
 use jiff::{Timestamp, tz::TimeZone};
@@ -27,8 +28,8 @@ pub(super) struct Plan {
     /// Jobs to remove: replaced ones, and history beyond its limits.
     pub(super) delete: Vec<Arc<Job>>,
     pub(super) status: CronJobStatus,
-    /// Whether it is bad news, reason and message.
-    pub(super) events: Vec<(bool, &'static str, String)>,
+    /// Type, reason and message.
+    pub(super) events: Vec<(EventType, &'static str, String)>,
     pub(super) recheck: Option<Duration>,
 }
 
@@ -52,7 +53,7 @@ pub(super) fn plan(cron: &CronJob, jobs: &[Arc<Job>], now: Timestamp) -> Plan {
         Ok(zone) => zone,
         Err(why) => {
             let name = spec.time_zone.as_deref().unwrap_or("");
-            plan.events.push((true, "UnknownTimeZone", format!("invalid timeZone: {name:?}: {why}")));
+            plan.events.push((Warning, "UnknownTimeZone", format!("invalid timeZone: {name:?}: {why}")));
             return plan;
         }
     };
@@ -62,7 +63,7 @@ pub(super) fn plan(cron: &CronJob, jobs: &[Arc<Job>], now: Timestamp) -> Plan {
     match Schedule::parse(&spec.schedule) {
         Err(why) => {
             let message = format!("unparseable schedule: {:?} : {why}", spec.schedule);
-            plan.events.push((true, "UnparseableSchedule", message));
+            plan.events.push((Warning, "UnparseableSchedule", message));
         }
         Ok(schedule) => {
             // Schedules from before time zones had a field may name one themselves.
@@ -89,13 +90,13 @@ fn follow(jobs: &[Arc<Job>], plan: &mut Plan) {
             None if refs::is_terminating(&**job) => {}
             None => {
                 let message = format!("Saw a job that the controller did not create or forgot: {name}");
-                plan.events.push((true, "UnexpectedJob", message));
+                plan.events.push((Warning, "UnexpectedJob", message));
                 active.push(reference(job));
             }
             Some((condition, at)) => {
                 if listed(job) {
                     let message = format!("Saw completed job: {name}, condition: {condition}");
-                    plan.events.push((false, "SawCompletedJob", message));
+                    plan.events.push((Normal, "SawCompletedJob", message));
                 }
                 let last = plan.status.last_successful_time.as_ref();
                 if condition == "Complete" && at > last {
@@ -107,7 +108,7 @@ fn follow(jobs: &[Arc<Job>], plan: &mut Plan) {
     let is_there = |r: &&ObjectReference| jobs.iter().any(|j| r.uid.as_deref() == Some(refs::uid(&**j)));
     for missing in before.iter().filter(|r| !is_there(r)) {
         let name = missing.name.as_deref().unwrap_or("");
-        plan.events.push((false, "MissingJob", format!("Active job went missing: {name}")));
+        plan.events.push((Normal, "MissingJob", format!("Active job went missing: {name}")));
     }
     plan.status.active = Some(active).filter(|a| !a.is_empty());
 }
@@ -146,14 +147,15 @@ fn start(
     }
     let Some(missed) = missed(schedule, since, now) else {
         let why = "time difference between two schedules is less than 1 second";
-        plan.events.push((true, "InvalidSchedule", format!("invalid schedule: {} : {why}", spec.schedule)));
+        let message = format!("invalid schedule: {} : {why}", spec.schedule);
+        plan.events.push((Warning, "InvalidSchedule", message));
         return;
     };
     let Some(due) = schedule.last(since, now) else { return };
     if missed > MISSED_MAX {
         let message =
             "too many missed start times. Set or decrease .spec.startingDeadlineSeconds or check clock skew";
-        plan.events.push((true, "TooManyMissedTimes", message.to_owned()));
+        plan.events.push((Warning, "TooManyMissedTimes", message.to_owned()));
     }
     let job = new_job(cron, due, zone);
     if jobs.iter().any(|j| refs::name(&**j) == refs::name(&job)) {
@@ -164,7 +166,7 @@ fn start(
     match spec.concurrency_policy.as_deref() {
         Some("Forbid") if running => {
             let why = "Not starting job because prior execution is running and concurrency policy is Forbid";
-            plan.events.push((false, "JobAlreadyActive", why.to_owned()));
+            plan.events.push((Normal, "JobAlreadyActive", why.to_owned()));
             return;
         }
         Some("Replace") => {

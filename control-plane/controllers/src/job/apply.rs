@@ -48,12 +48,8 @@ impl Controller {
             let written = self.client.update_status(&changed).await?;
             self.written.note(&key, refs::revision(&written.metadata));
         }
-        for (warning, reason, message) in &plan.events {
-            if *warning {
-                self.recorder.warning(job, reason, message);
-            } else {
-                self.recorder.normal(job, reason, message);
-            }
+        for (kind, reason, message) in &plan.events {
+            self.recorder.event(&refs::object_reference(job), *kind, reason, message);
         }
         self.release(&key, &plan.release).await?;
         self.control.delete(job, &plan.stop).await?;

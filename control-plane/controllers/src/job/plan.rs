@@ -2,7 +2,11 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use client::{clock::whole_seconds, refs};
+use client::{
+    clock::whole_seconds,
+    events::EventType::{self, Normal, Warning},
+    refs,
+};
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::{Job, JobCondition, JobSpec, JobStatus};
 
@@ -34,8 +38,8 @@ pub(super) struct Plan {
     /// The Job's time to live is over.
     pub(super) expire: bool,
     pub(super) recheck: Option<Duration>,
-    /// Whether it is bad news, reason and message.
-    pub(super) events: Vec<(bool, String, String)>,
+    /// Type, reason and message.
+    pub(super) events: Vec<(EventType, String, String)>,
 }
 
 /// A pod to create.
@@ -54,8 +58,8 @@ impl Plan {
         self.recheck = Some(self.recheck.map_or(wait, |other| other.min(wait)));
     }
 
-    fn report(&mut self, warning: bool, reason: &str, message: &str) {
-        self.events.push((warning, reason.to_owned(), message.to_owned()));
+    fn report(&mut self, kind: EventType, reason: &str, message: &str) {
+        self.events.push((kind, reason.to_owned(), message.to_owned()));
     }
 }
 
@@ -239,15 +243,15 @@ fn conclude(spec: &JobSpec, verdict: &Verdict, now: Timestamp, plan: &mut Plan) 
     plan.status.start_time.get_or_insert_with(|| whole_seconds(now));
     set(&mut plan.status, end, "True", reason, message, now);
     if !verdict.success {
-        plan.report(true, reason, message);
+        plan.report(Warning, reason, message);
         return;
     }
     plan.status.completion_time = Some(whole_seconds(now));
     if spec.completions.is_some_and(|wanted| plan.status.succeeded.unwrap_or(0) > wanted) {
         let message = "Too many succeeded pods running after completion count reached";
-        plan.report(true, "TooManySucceededPods", message);
+        plan.report(Warning, "TooManySucceededPods", message);
     }
-    plan.report(false, "Completed", "Job completed");
+    plan.report(Normal, "Completed", "Job completed");
 }
 
 fn note_suspension(suspended: bool, now: Timestamp, plan: &mut Plan) {
@@ -263,7 +267,7 @@ fn note_suspension(suspended: bool, now: Timestamp, plan: &mut Plan) {
         (true, true) | (false, false) => return,
     };
     set(&mut plan.status, "Suspended", value, reason, message, now);
-    plan.report(false, event, message);
+    plan.report(Normal, event, message);
 }
 
 fn set(status: &mut JobStatus, kind: &str, value: &str, reason: &str, message: &str, now: Timestamp) {

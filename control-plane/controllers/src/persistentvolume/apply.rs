@@ -1,9 +1,7 @@
 //! Writes what the plans say. Every write is refused if its object is not the one that was seen.
 
 use client::{
-    Error, Object, ObjectKey,
-    events::EventType,
-    refs,
+    Error, Object, ObjectKey, refs,
     volumes::{
         BIND_COMPLETED, BOUND_BY_CONTROLLER, PRE_RESIZE_CAPACITY, PROVISIONER, annotation, is_bound_to,
     },
@@ -217,10 +215,7 @@ impl Controller {
     }
 
     fn report<K: Object>(&self, about: &K, news: &News) {
-        match news.kind {
-            EventType::Normal => self.recorder.normal(about, news.reason, news.message.clone()),
-            EventType::Warning => self.recorder.warning(about, news.reason, news.message.clone()),
-        }
+        self.recorder.event(&refs::object_reference(about), news.kind, news.reason, &news.message);
     }
 
     fn note_claim(&self, claim: &PersistentVolumeClaim) {
