@@ -1,7 +1,5 @@
 //! Makes a plan true: revisions, pods, status.
 
-use std::sync::Arc;
-
 use client::{Error, ObjectKey, clock, driver::After, refs};
 use k8s_openapi::api::{
     apps::v1::DaemonSet,
@@ -18,7 +16,7 @@ use crate::{
     claim::{claim, settle},
     history,
     podcontrol::from_template,
-    pods::Pod,
+    pods::recheck,
 };
 
 impl Controller {
@@ -37,7 +35,7 @@ impl Controller {
         self.control.delete(set, &plan.delete).await?;
         self.control.create(set, plan.create.len(), &|at| new_pod(set, &plan.create[at], &hash)).await?;
         history::prune(&self.client, &history, &live, spec.revision_history_limit).await?;
-        Ok(self.recheck(set, &pods))
+        Ok(recheck(&pods, spec.min_ready_seconds.unwrap_or(0)))
     }
 
     /// The caches are read under the lock, so a change that comes later reopens its node afterwards.
@@ -57,14 +55,6 @@ impl Controller {
         });
         surveys.insert(key.clone(), survey);
         examined
-    }
-
-    /// Ready pods become available as time passes.
-    fn recheck(&self, set: &DaemonSet, pods: &[Arc<Pod>]) -> After {
-        let min_ready = set.spec.min_ready_seconds.unwrap_or(0);
-        let waits = pods.iter().filter_map(|p| crate::pods::available_in_seconds(p, min_ready, clock::now()));
-        let next = waits.filter(|s| *s > 0 && min_ready > 0).min().and_then(|s| u64::try_from(s).ok());
-        next.map_or(After::Change, |s| After::Delay(std::time::Duration::from_secs(s)))
     }
 }
 

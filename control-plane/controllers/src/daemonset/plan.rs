@@ -14,7 +14,7 @@ use k8s_openapi::{
 
 use crate::{
     fit, history, limits,
-    pods::{self, Pod},
+    pods::{self, Pod, number},
 };
 
 /// Taints that do not keep daemons away, with their effects.
@@ -243,7 +243,6 @@ impl Counts {
     }
 
     fn status(&self, set: &DaemonSet) -> DaemonSetStatus {
-        let number = |count: usize| i32::try_from(count).unwrap_or(i32::MAX);
         let shown = |count: usize| Some(number(count)).filter(|n| *n > 0);
         let before = set.status.clone().unwrap_or_default();
         DaemonSetStatus {

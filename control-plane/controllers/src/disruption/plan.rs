@@ -12,7 +12,7 @@ use k8s_openapi::{
     },
 };
 
-use crate::pods::{self, Pod};
+use crate::pods::{self, Pod, number};
 
 /// How long an eviction that was allowed may take to show on the pod, as upstream.
 const DISRUPTION_MAX: Duration = Duration::from_secs(120);
@@ -112,10 +112,6 @@ fn conditions(
         last_transition_time: since.unwrap_or_else(|| whole_seconds(now)),
     });
     all
-}
-
-fn number(count: usize) -> i32 {
-    i32::try_from(count).unwrap_or(i32::MAX)
 }
 
 #[cfg(test)]

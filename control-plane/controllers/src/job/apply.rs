@@ -40,7 +40,7 @@ impl Controller {
         let scaled = self.scale(&key, job, &plan).await;
         if let Ok(made) = scaled {
             plan.status.active =
-                Some(plan.status.active.unwrap_or(0) + tracking::number(made)).filter(|n| *n > 0);
+                Some(plan.status.active.unwrap_or(0) + crate::pods::number(made)).filter(|n| *n > 0);
         }
         // The status first: a pod may be released only after it is noted there.
         if job.status.as_ref() != Some(&plan.status) {

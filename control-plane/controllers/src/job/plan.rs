@@ -13,9 +13,9 @@ use k8s_openapi::api::batch::v1::{Job, JobCondition, JobSpec, JobStatus};
 use super::{
     policy::{self, Failure},
     scale::scale,
-    tracking::{self, JobSnapshot, number},
+    tracking::{self, JobSnapshot},
 };
-use crate::pods::{Pod, is_ready, phase};
+use crate::pods::{Pod, is_ready, number, phase};
 
 /// Who works on a Job that names nobody else.
 const MANAGER: &str = "kubernetes.io/job-controller";

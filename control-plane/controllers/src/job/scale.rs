@@ -12,11 +12,11 @@ use super::{
     backoff, indexes,
     plan::{New, Plan},
     policy::{self, Failure},
-    tracking::{self, JobSnapshot, number},
+    tracking::{self, JobSnapshot},
 };
 use crate::{
     limits,
-    pods::{self, Pod, phase},
+    pods::{self, Pod, number, phase},
 };
 
 /// Plans what is missing, after a back-off if pods failed, or what is too much; never both at once. `replaceable`

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     limits,
-    pods::{self, Pod},
+    pods::{self, Pod, number},
 };
 
 /// Keeps a pod until it is counted.
@@ -216,8 +216,4 @@ impl<'a> JobSnapshot<'a> {
 pub(super) fn is_settled(status: &JobStatus) -> bool {
     let lists = status.uncounted_terminated_pods.as_ref();
     lists.is_none_or(|l| l.succeeded.iter().chain(&l.failed).flatten().next().is_none())
-}
-
-pub(super) fn number(count: usize) -> i32 {
-    i32::try_from(count).unwrap_or(i32::MAX)
 }

@@ -3,8 +3,16 @@
 mod cached;
 mod indexes;
 
+use std::{sync::Arc, time::Duration};
+
 use api::objects::PatchType;
-use client::{Client, Error, ObjectKey, clock::whole_seconds, refs, volumes::ephemeral_claim};
+use client::{
+    Client, Error, ObjectKey,
+    clock::{self, whole_seconds},
+    driver::After,
+    refs,
+    volumes::ephemeral_claim,
+};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PodCondition;
 use serde_json::{Value, json};
@@ -56,6 +64,18 @@ pub(crate) fn is_available(pod: &Pod, min_ready_seconds: i32, now: Timestamp) ->
 pub(crate) fn available_in_seconds(pod: &Pod, min_ready_seconds: i32, now: Timestamp) -> Option<i64> {
     let since = ready_since(pod)?;
     Some((since.as_second() + i64::from(min_ready_seconds) - now.as_second()).max(0))
+}
+
+/// When the next ready pod becomes available, which no watch reports.
+pub(crate) fn recheck(all: &[Arc<Pod>], min_ready_seconds: i32) -> After {
+    let waits = all.iter().filter_map(|p| available_in_seconds(p, min_ready_seconds, clock::now()));
+    let next = waits.filter(|s| *s > 0 && min_ready_seconds > 0).min().and_then(|s| u64::try_from(s).ok());
+    next.map_or(After::Change, |s| After::Delay(Duration::from_secs(s)))
+}
+
+/// A count of pods as a status field holds it.
+pub(crate) fn number(count: usize) -> i32 {
+    i32::try_from(count).unwrap_or(i32::MAX)
 }
 
 pub(crate) fn node_name(pod: &Pod) -> &str {
@@ -127,8 +147,6 @@ fn state_patch(pod: &Pod) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use k8s_openapi::api::core::v1::Pod as KubePod;
 
     use super::*;

@@ -9,7 +9,7 @@ use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetStatus};
 use super::rank;
 use crate::{
     limits,
-    pods::{self, Pod},
+    pods::{self, Pod, number},
 };
 
 /// What to do about the number of pods.
@@ -81,10 +81,6 @@ pub(super) fn recheck(set: &ReplicaSet, pods: &[Arc<Pod>], now: Timestamp) -> Op
 
 fn min_ready_seconds(set: &ReplicaSet) -> i32 {
     set.spec.min_ready_seconds.unwrap_or(0)
-}
-
-fn number(count: usize) -> i32 {
-    i32::try_from(count).unwrap_or(i32::MAX)
 }
 
 #[cfg(test)]

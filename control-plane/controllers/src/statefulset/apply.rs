@@ -1,6 +1,6 @@
 //! Makes a plan true: revisions, claims, pods, status, events.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc};
 
 use client::{Error, ObjectKey, clock, driver::After, refs};
 use k8s_openapi::api::{
@@ -15,7 +15,7 @@ use super::{
     plan, pod,
 };
 use crate::{
-    history::{self, History},
+    history,
     podcontrol::why,
     pods::{self, Pod},
     writes::{delete_seen, if_found},
@@ -39,18 +39,15 @@ impl Controller {
             self.delete(set, doomed).await?;
         }
         for (ordinal, revision) in &plan.create {
-            let template = self.template(&history, revision).unwrap_or_else(|| spec.template.clone());
+            let recorded = history.find(revision).and_then(|found| history::template(found));
+            let template = recorded.unwrap_or_else(|| spec.template.clone());
             self.create(set, &template, *ordinal, revision).await?;
         }
         let label = |p: &Arc<Pod>| p.labels()?.get(history::HASH_LABEL).cloned();
         let mut live: BTreeSet<String> = all.iter().filter_map(label).collect();
         live.extend(plan.status.current_revision.clone());
         history::prune(&self.client, &history, &live, spec.revision_history_limit).await?;
-        Ok(recheck(set, all))
-    }
-
-    fn template(&self, history: &History, revision: &str) -> Option<PodTemplateSpec> {
-        history::template(history.find(revision)?)
+        Ok(pods::recheck(all, spec.min_ready_seconds.unwrap_or(0)))
     }
 
     async fn create(
@@ -153,12 +150,4 @@ impl Controller {
         }
         Ok(())
     }
-}
-
-/// Ready pods become available as time passes.
-fn recheck(set: &StatefulSet, all: &[Arc<Pod>]) -> After {
-    let min_ready = set.spec.min_ready_seconds.unwrap_or(0);
-    let waits = all.iter().filter_map(|p| pods::available_in_seconds(p, min_ready, clock::now()));
-    let next = waits.filter(|s| *s > 0 && min_ready > 0).min().and_then(|s| u64::try_from(s).ok());
-    next.map_or(After::Change, |s| After::Delay(Duration::from_secs(s)))
 }

@@ -17,7 +17,7 @@ use k8s_openapi::{
 
 use crate::{
     history, limits,
-    pods::{self, Pod},
+    pods::{self, Pod, number},
 };
 
 /// What to do.
@@ -203,7 +203,7 @@ impl<'a> Draft<'a> {
             Some(IntOrString::Int(n)) => n,
             Some(IntOrString::String(text)) => {
                 let percent = text.strip_suffix('%').and_then(|p| p.parse::<usize>().ok()).unwrap_or(0);
-                i32::try_from(percent.saturating_mul(replicas).div_ceil(100)).unwrap_or(i32::MAX)
+                number(percent.saturating_mul(replicas).div_ceil(100))
             }
         };
         count.max(1)
@@ -216,14 +216,13 @@ impl<'a> Draft<'a> {
     }
 
     fn status(&self, before: &StatefulSetStatus) -> StatefulSetStatus {
-        let count = |test: &dyn Fn(&Pod) -> bool| {
-            i32::try_from(self.by_ordinal.values().filter(|p| test(p)).count()).unwrap_or(i32::MAX)
-        };
+        let count =
+            |test: &dyn Fn(&Pod) -> bool| number(self.by_ordinal.values().filter(|p| test(p)).count());
         let here = |p: &Pod| !refs::is_terminating(p);
         let updated = count(&|p| here(p) && revision(p) == self.update);
         let ready = count(&|p| is_running_and_ready(p));
         let replicas = count(&|_| true);
-        let wanted = i32::try_from(range(self.set).len()).unwrap_or(i32::MAX);
+        let wanted = number(range(self.set).len());
         // The update is complete: its revision is what new pods get from now on.
         let complete = !self.is_on_delete() && updated == wanted && ready == wanted && replicas == wanted;
         let current = if complete { self.update.to_owned() } else { self.current.clone() };

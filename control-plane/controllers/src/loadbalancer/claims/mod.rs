@@ -211,8 +211,7 @@ fn addresses(node: &Node) -> Vec<IpAddr> {
 
 /// As claims. A pod that has ended has none.
 fn host_ports(pod: &Pod) -> Vec<String> {
-    let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
-    let spec = pod.spec.iter().filter(|_| !matches!(phase, Some("Succeeded" | "Failed")));
+    let spec = pod.spec.iter().filter(|_| !pods::is_terminal(pod));
     let containers =
         spec.flat_map(|spec| spec.containers.iter().chain(spec.init_containers.iter().flatten()));
     let ports = containers.flat_map(|container| container.ports.iter().flatten());
