@@ -77,6 +77,7 @@ mod namespace;
 mod nodedeparture;
 mod nodeipam;
 mod nodelifecycle;
+mod nodes;
 mod nodettl;
 mod options;
 mod pacing;

@@ -5,13 +5,16 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use client::{attachments, refs};
+use client::{attachments, refs, volumes::annotation};
 use k8s_openapi::api::{
     core::v1::{Node, PersistentVolume},
     storage::v1::VolumeAttachment,
 };
 
-use crate::pods::{self, Pod};
+use crate::{
+    nodes,
+    pods::{self, Pod},
+};
 
 /// What is known of a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -29,21 +32,12 @@ pub(super) struct Host {
 
 impl Host {
     pub(super) fn of(node: &Node, volume: &str) -> Self {
-        let conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-        let taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
         Self {
-            is_managed: node
-                .metadata
-                .annotations
-                .iter()
-                .flatten()
-                .any(|(key, _)| key == attachments::MANAGED),
+            is_managed: annotation(&node.metadata, attachments::MANAGED).is_some(),
             is_using: attachments::is_in_use(node, volume),
             is_told: attachments::is_announced(node, volume),
-            is_ready: conditions.into_iter().any(|each| each.type_ == "Ready" && each.status == "True"),
-            is_out_of_service: taints
-                .into_iter()
-                .any(|taint| taint.key == "node.kubernetes.io/out-of-service"),
+            is_ready: nodes::has_condition(node, "Ready"),
+            is_out_of_service: nodes::has_out_of_service_taint(node),
         }
     }
 

@@ -15,6 +15,8 @@ use k8s_openapi::api::{
     discovery::v1::{Endpoint, EndpointHints, ForNode, ForZone},
 };
 
+use crate::nodes::has_condition;
+
 /// Node label that names the zone.
 const ZONE: &str = "topology.kubernetes.io/zone";
 /// The annotations that ask for topology-aware routing; the first that is there counts.
@@ -37,8 +39,7 @@ pub(super) struct Topology {
 /// What hints ask of a node: its zone and, if it sends traffic, its CPUs.
 pub(super) fn facts(node: &Node) -> (Option<&String>, Option<u128>) {
     let label = |name: &str| node.metadata.labels.as_ref()?.get(name);
-    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    let is_ready = conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True");
+    let is_ready = has_condition(node, "Ready");
     let cpu = || {
         let cpu: Quantity = node.status.as_ref()?.allocatable.as_ref()?.get("cpu")?.0.parse().ok()?;
         u128::try_from(cpu.millis()).ok()

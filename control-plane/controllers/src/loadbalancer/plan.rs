@@ -11,6 +11,8 @@ use k8s_openapi::api::{
 };
 use routes::gateway::is_of_gateway;
 
+use crate::nodes::has_condition;
+
 /// The `loadBalancerClass` that means us. A Service without one means us, too, unless there is a cloud.
 const CLASS: &str = "kontiki.io/load-balancer";
 
@@ -52,12 +54,7 @@ pub(super) fn is_simulated(node: &Node) -> bool {
 pub(super) fn offered(node: &Node) -> Option<(String, BTreeSet<String>)> {
     let is_excluded = node.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(EXCLUDED));
     let status = node.status.as_ref()?;
-    let is_ready = status
-        .conditions
-        .iter()
-        .flatten()
-        .any(|condition| condition.type_ == "Ready" && condition.status == "True");
-    if is_excluded || is_simulated(node) || !is_ready || refs::is_terminating(node) {
+    if is_excluded || is_simulated(node) || !has_condition(node, "Ready") || refs::is_terminating(node) {
         return None;
     }
     let of = |kind: &str| -> BTreeSet<String> {

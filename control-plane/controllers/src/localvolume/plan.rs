@@ -14,6 +14,8 @@ use k8s_openapi::api::{
 };
 use serde_json::json;
 
+use crate::nodes::has_condition;
+
 /// Keeps a volume until its node knows that the data must go.
 pub(super) const FINALIZER: &str = "kontiki.io/local-volume";
 /// Marks the volume of a claim that lives and dies with a pod. Nobody undeletes that, so its data does not wait.
@@ -184,8 +186,7 @@ pub(super) fn reprieve(
 
 /// Whether the node has the condition `DiskPressure`.
 pub(super) fn lacks_disk(node: &Node) -> bool {
-    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    conditions.any(|condition| condition.type_ == "DiskPressure" && condition.status == "True")
+    has_condition(node, "DiskPressure")
 }
 
 /// Whether the volume is on this node.

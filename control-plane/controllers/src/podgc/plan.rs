@@ -5,7 +5,10 @@ use std::sync::Arc;
 use client::refs;
 use k8s_openapi::api::core::v1::Node;
 
-use crate::pods::{self, Pod};
+use crate::{
+    nodes,
+    pods::{self, Pod},
+};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Why {
@@ -29,10 +32,7 @@ pub(super) enum Host {
 
 /// Whether an operator vouches for it that nothing runs on the node any more.
 pub(super) fn is_out_of_service(node: &Node) -> bool {
-    let taints = node.spec.iter().flat_map(|s| s.taints.iter().flatten());
-    let conditions = node.status.iter().flat_map(|s| s.conditions.iter().flatten());
-    let ready = conditions.filter(|c| c.type_ == "Ready").any(|c| c.status == "True");
-    !ready && taints.into_iter().any(|t| t.key == "node.kubernetes.io/out-of-service")
+    !nodes::has_condition(node, "Ready") && nodes::has_out_of_service_taint(node)
 }
 
 fn is_evicted(pod: &Pod) -> bool {
