@@ -94,6 +94,7 @@ mod serviceaccount;
 mod serviceaccounttoken;
 mod servicecidr;
 mod statefulset;
+mod storage;
 mod storagemigration;
 mod template;
 #[cfg(test)]

@@ -32,6 +32,7 @@ use crate::{
     catalog::READ,
     limits,
     pods::{self, Pod},
+    storage::{claim_key, volume_of},
 };
 
 /// A volume and a node.
@@ -175,10 +176,6 @@ fn source(volume: &PersistentVolume) -> Option<&CSIPersistentVolumeSource> {
     volume.spec.as_ref()?.csi.as_ref()
 }
 
-fn volume_of(claim: &PersistentVolumeClaim) -> Option<&str> {
-    claim.spec.as_ref()?.volume_name.as_deref().filter(|name| !name.is_empty())
-}
-
 #[async_trait]
 impl Reconcile for Controller {
     type Key = String;
@@ -201,10 +198,7 @@ impl Reconcile for Controller {
 impl Controller {
     /// The pods that want a volume, by their nodes.
     fn add_wanted(&self, volume: &PersistentVolume, wanted: &mut BTreeMap<String, Vec<Arc<Pod>>>) {
-        let reference = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
-        let Some(reference) = reference else { return };
-        let text = |text: &Option<String>| text.clone().unwrap_or_default();
-        let key = ObjectKey::new(&text(&reference.namespace), &text(&reference.name));
+        let Some(key) = claim_key(volume) else { return };
         let claim = self.claims.get(&key);
         if claim.is_none_or(|claim| volume_of(&claim) != Some(refs::name(volume))) {
             return;

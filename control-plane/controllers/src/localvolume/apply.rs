@@ -14,7 +14,7 @@ use super::{
     Controller,
     plan::{self, FINALIZER, Provision, Reprieve, Retire},
 };
-use crate::{limits, writes::if_found};
+use crate::{limits, storage::is_on, writes::if_found};
 
 impl Controller {
     pub(super) async fn provision(&self, claim: &PersistentVolumeClaim) -> Result<After, Error> {
@@ -73,7 +73,7 @@ impl Controller {
             }
             Retire::Remove => {
                 // Of a node that is gone there is nobody who could remove the data.
-                let node = self.nodes.list().into_iter().find(|node| plan::is_on(&volume, node));
+                let node = self.nodes.list().into_iter().find(|node| is_on(&volume, node));
                 if let Some(node) = node {
                     if local_volumes::removed(&node).count() >= limits::REMOVED_VOLUMES {
                         return Ok(After::Delay(limits::REMOVED_VOLUMES_RECHECK));
@@ -106,7 +106,7 @@ impl Controller {
                 claim = None;
             }
         }
-        let node = self.nodes.list().into_iter().find(|node| plan::is_on(volume, node));
+        let node = self.nodes.list().into_iter().find(|node| is_on(volume, node));
         Ok(match plan::reprieve(volume, claim.as_ref(), node.as_deref(), self.grace, clock::now()) {
             Reprieve::None => None,
             Reprieve::Wait(left) => Some(After::Delay(left)),

@@ -29,14 +29,11 @@ use k8s_openapi::api::{
     storage::v1::StorageClass,
 };
 
-use crate::{Options, catalog::READ};
-
-/// What to look at.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-enum Item {
-    Claim(ObjectKey),
-    Volume(ObjectKey),
-}
+use crate::{
+    Options,
+    catalog::READ,
+    storage::{Item, claim_key},
+};
 
 struct Controller {
     client: Client,
@@ -93,11 +90,9 @@ pub(crate) fn start(context: &Context, options: &Options) {
         let queue = queue.clone();
         move |change| {
             queue.add(Item::Volume(change.key()));
-            let reference = change.object().spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
             // Its claim may have waited for the name of the volume.
-            if let (None, Some(reference)) = (&change.new, reference) {
-                let text = |text: &Option<String>| text.clone().unwrap_or_default();
-                queue.add(Item::Claim(ObjectKey::new(&text(&reference.namespace), &text(&reference.name))));
+            if let (None, Some(key)) = (&change.new, claim_key(change.object())) {
+                queue.add(Item::Claim(key));
             }
         }
     });

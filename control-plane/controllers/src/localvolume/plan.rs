@@ -14,7 +14,7 @@ use k8s_openapi::api::{
 };
 use serde_json::json;
 
-use crate::nodes::has_condition;
+use crate::{nodes::has_condition, storage::volume_of};
 
 /// Keeps a volume until its node knows that the data must go.
 pub(super) const FINALIZER: &str = "kontiki.io/local-volume";
@@ -37,10 +37,8 @@ pub(super) enum Provision {
 
 /// Whether we are asked for a volume.
 pub(super) fn is_asked(claim: &PersistentVolumeClaim) -> bool {
-    let has_volume =
-        claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref()).is_some_and(|v| !v.is_empty());
     annotation(&claim.metadata, volumes::PROVISIONER) == Some(PROVISIONER)
-        && !has_volume
+        && volume_of(claim).is_none()
         && !refs::is_terminating(claim)
 }
 
@@ -161,8 +159,7 @@ pub(super) fn reprieve(
         return Reprieve::Rebound;
     }
     let names_volume = |claim: &&PersistentVolumeClaim| {
-        claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref()) == Some(refs::name(volume))
-            && !refs::is_terminating(*claim)
+        volume_of(claim) == Some(refs::name(volume)) && !refs::is_terminating(*claim)
     };
     if let Some(claim) = claim.filter(names_volume) {
         let uid = refs::uid(claim);
@@ -187,11 +184,6 @@ pub(super) fn reprieve(
 /// Whether the node has the condition `DiskPressure`.
 pub(super) fn lacks_disk(node: &Node) -> bool {
     has_condition(node, "DiskPressure")
-}
-
-/// Whether the volume is on this node.
-pub(super) fn is_on(volume: &PersistentVolume, node: &Node) -> bool {
-    node.metadata.labels.as_ref().is_some_and(|labels| volumes::reaches(volume, labels))
 }
 
 #[cfg(test)]
@@ -239,7 +231,7 @@ mod tests {
         assert_eq!(spec.capacity.unwrap()["storage"].0, "5Gi");
         assert_eq!(spec.claim_ref.unwrap().uid.as_deref(), Some("u"));
         assert_eq!(spec.persistent_volume_reclaim_policy.as_deref(), Some("Delete"));
-        assert!(is_on(&volume, &n1));
+        assert!(crate::storage::is_on(&volume, &n1));
 
         let selected = "/metadata/annotations|volume.kubernetes.io/selected-node";
         let asked = "/metadata/annotations|volume.kubernetes.io/storage-provisioner";

@@ -13,7 +13,10 @@ use super::{
     Controller, Item,
     plan::{self, ClaimStep, News, Reclaim, VolumeStep, World},
 };
-use crate::writes::merge_status;
+use crate::{
+    storage::{claim_key, volume_of},
+    writes::merge_status,
+};
 
 /// Where provisioners read that they are asked; the second name is that of old ones.
 const ASKED: [&str; 2] = [PROVISIONER, "volume.beta.kubernetes.io/storage-provisioner"];
@@ -65,8 +68,7 @@ impl Controller {
             self.note_volume(&volume);
         }
         let volume = self.put_phase(&volume, "Bound", "").await?;
-        let is_naming =
-            claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref()) == Some(refs::name(&volume));
+        let is_naming = volume_of(claim) == Some(refs::name(&volume));
         let mut claim = claim.clone();
         if !is_naming || annotation(&claim.metadata, BIND_COMPLETED).is_none() {
             let mut patch = json!({"metadata": {"annotations": {BIND_COMPLETED: "yes"}}});
@@ -131,10 +133,7 @@ impl Controller {
 
     pub(super) async fn apply_volume(&self, key: &ObjectKey, volume: &PersistentVolume) -> Result<(), Error> {
         let reference = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
-        let claim_key = reference.map(|reference| {
-            let text = |text: &Option<String>| text.clone().unwrap_or_default();
-            ObjectKey::new(&text(&reference.namespace), &text(&reference.name))
-        });
+        let claim_key = claim_key(volume);
         let uid = reference.and_then(|reference| reference.uid.clone());
         let mut claim = claim_key.as_ref().and_then(|key| self.claims.get(key)).map(|claim| (*claim).clone());
         if let (Some(key), Some(uid)) = (&claim_key, uid.filter(|uid| !uid.is_empty()))

@@ -28,14 +28,8 @@ use crate::{
     catalog::READ,
     limits,
     pods::{self, Pod},
+    storage::{Item, claim_key},
 };
-
-/// What to look at.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-enum Item {
-    Claim(ObjectKey),
-    Volume(ObjectKey),
-}
 
 struct Controller {
     client: Client,
@@ -108,10 +102,8 @@ fn pending(claims: &Informer<PersistentVolumeClaim>) -> impl Iterator<Item = Arc
 
 /// The claims that a volume names or, if it became free, could serve.
 fn concerned(change: &Change<PersistentVolume>, claims: &Informer<PersistentVolumeClaim>) -> Vec<ObjectKey> {
-    let reference = change.object().spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
-    if let Some(reference) = reference {
-        let text = |text: &Option<String>| text.clone().unwrap_or_default();
-        return vec![ObjectKey::new(&text(&reference.namespace), &text(&reference.name))];
+    if let Some(key) = claim_key(change.object()) {
+        return vec![key];
     }
     let Some(volume) = &change.new else { return Vec::new() };
     let class = matching::class_of_volume(volume);

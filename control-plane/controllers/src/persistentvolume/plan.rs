@@ -18,6 +18,8 @@ use k8s_openapi::api::{
     storage::v1::StorageClass,
 };
 
+use crate::storage::volume_of;
+
 /// Provisioners that were part of Kubernetes; there are none here.
 const BUILT_IN: &str = "kubernetes.io/";
 
@@ -67,7 +69,7 @@ impl World<'_> {
 }
 
 pub(super) fn next(claim: &PersistentVolumeClaim, world: &World<'_>) -> ClaimStep {
-    let name = claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref()).unwrap_or("");
+    let name = volume_of(claim).unwrap_or("");
     if annotation(&claim.metadata, BIND_COMPLETED).is_some() {
         return bound(claim, name, world);
     }
@@ -184,7 +186,7 @@ pub(super) fn next_of_volume(volume: &PersistentVolume, claim: Option<&Persisten
     let Some(claim) = claim.filter(|claim| refs::uid(*claim) == uid) else {
         return VolumeStep::Release(reclaim(volume));
     };
-    match claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref()).unwrap_or("") {
+    match volume_of(claim).unwrap_or("") {
         "" if !matching::is_same_mode(volume, claim) => VolumeStep::Mismatched,
         "" => VolumeStep::Wake,
         name if name == refs::name(volume) => VolumeStep::Phase("Bound"),

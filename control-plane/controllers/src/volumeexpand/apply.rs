@@ -16,7 +16,7 @@ use super::{
     Controller,
     plan::{self, Step},
 };
-use crate::{limits, writes::merge_status};
+use crate::{limits, storage::is_on, writes::merge_status};
 
 impl Controller {
     pub(super) async fn apply(
@@ -41,10 +41,7 @@ impl Controller {
     }
 
     fn node(&self, volume: &PersistentVolume) -> Option<Arc<Node>> {
-        let reaches = |node: &Arc<Node>| {
-            node.metadata.labels.as_ref().is_some_and(|labels| volumes::reaches(volume, labels))
-        };
-        self.nodes.list().into_iter().find(reaches)
+        self.nodes.list().into_iter().find(|node| is_on(volume, node))
     }
 
     /// The claim comes last: after a crash in between it is as before, and all is done again.

@@ -18,7 +18,7 @@ use client::{
 };
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 
-use crate::{Options, catalog::READ};
+use crate::{Options, catalog::READ, storage::volume_of};
 
 struct Controller {
     client: Client,
@@ -69,7 +69,7 @@ impl Reconcile for Controller {
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
         let Some(claim) = self.claims.get(key) else { return Ok(After::Change) };
-        let name = claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref()).unwrap_or("");
+        let name = volume_of(&claim).unwrap_or("");
         match self.volumes.find("", name) {
             Some(volume) => self.apply(&claim, &volume).await,
             None => Ok(After::Change),

@@ -1,0 +1,27 @@
+//! The links between claims, volumes and nodes that the volume controllers follow.
+
+use client::{ObjectKey, volumes};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
+
+/// The queue key of a controller that reconciles both claims and volumes.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) enum Item {
+    Claim(ObjectKey),
+    Volume(ObjectKey),
+}
+
+/// The claim that `spec.claimRef` names.
+pub(crate) fn claim_key(volume: &PersistentVolume) -> Option<ObjectKey> {
+    let claim = volume.spec.as_ref()?.claim_ref.as_ref()?;
+    Some(ObjectKey::new(claim.namespace.as_deref().unwrap_or(""), claim.name.as_deref().unwrap_or("")))
+}
+
+/// `spec.volumeName`, unless it is empty.
+pub(crate) fn volume_of(claim: &PersistentVolumeClaim) -> Option<&str> {
+    claim.spec.as_ref()?.volume_name.as_deref().filter(|name| !name.is_empty())
+}
+
+/// Whether the volume is on this node.
+pub(crate) fn is_on(volume: &PersistentVolume, node: &Node) -> bool {
+    node.metadata.labels.as_ref().is_some_and(|labels| volumes::reaches(volume, labels))
+}
