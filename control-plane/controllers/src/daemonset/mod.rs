@@ -128,10 +128,7 @@ impl Reconcile for Controller {
             return Ok(After::Change);
         };
         let spec = &set.spec;
-        if labels::is_empty(&spec.selector) {
-            return Ok(After::Change);
-        }
-        if refs::is_terminating(&*set) {
+        if labels::is_empty(&spec.selector) || refs::is_terminating(&*set) {
             return Ok(After::Change);
         }
         let orphans = pods::orphans(&self.pods, &key.namespace, spec.selector.match_labels.as_ref());

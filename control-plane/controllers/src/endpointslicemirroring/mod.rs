@@ -6,7 +6,7 @@
 
 mod plan;
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use client::{
@@ -14,6 +14,7 @@ use client::{
     driver::{After, Reconcile, enqueue, enqueue_changes},
     events::Recorder,
     refs,
+    volumes::annotation,
 };
 use k8s_openapi::api::{
     core::v1::{Endpoints, Service},
@@ -88,12 +89,8 @@ fn has_selector(service: &Service) -> bool {
 }
 
 fn is_for_us(endpoints: &Endpoints) -> bool {
-    let has = |map: &Option<BTreeMap<String, String>>, key: &str, value: Option<&str>| {
-        let found = map.as_ref().and_then(|map| map.get(key));
-        found.is_some_and(|found| value.is_none_or(|value| found == value))
-    };
-    let metadata = &endpoints.metadata;
-    !has(&metadata.labels, SKIP, Some("true")) && !has(&metadata.annotations, ELECTION, None)
+    let skip = endpoints.metadata.labels.as_ref().and_then(|labels| labels.get(SKIP));
+    skip.is_none_or(|skip| skip != "true") && annotation(&endpoints.metadata, ELECTION).is_none()
 }
 
 #[async_trait]

@@ -59,12 +59,13 @@ impl Controller {
                 let resource_version = meta.resource_version.clone();
                 let deletion =
                     Deletion { propagation: Some(propagation), resource_version, ..Deletion::of_uid(uid) };
-                let outcome = self
-                    .client
-                    .objects()
-                    .delete(&target(item), deletion.body(), self.client.write_options())
-                    .await;
-                gone_is_fine(item, "delete", outcome)?;
+                let (objects, options) = (self.client.objects(), self.client.write_options());
+                match objects.delete(&target(item), deletion.body(), options).await {
+                    Err(status) if !status.is(Reason::NotFound) => {
+                        return Err(failed(item, "delete", status));
+                    }
+                    _ => {}
+                }
             }
         }
         Ok(if unresolved { After::Delay(limits::OWNER_RECHECK) } else { After::Change })
@@ -209,13 +210,6 @@ fn target(item: &Item) -> Target {
 
 fn present(meta: &ObjectMeta) -> plan::Owner {
     if plan::waits_for_dependents(meta) { plan::Owner::Waiting } else { plan::Owner::Solid }
-}
-
-fn gone_is_fine(item: &Item, doing: &'static str, outcome: Result<Bytes, Status>) -> Result<(), Error> {
-    match outcome {
-        Err(status) if !status.is(Reason::NotFound) => Err(failed(item, doing, status)),
-        _ => Ok(()),
-    }
 }
 
 fn failed(item: &Item, doing: &'static str, source: Status) -> Error {

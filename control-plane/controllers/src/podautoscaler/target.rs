@@ -1,7 +1,6 @@
 //! What an autoscaler scales: any resource with the subresource `scale`, custom ones too.
 
 use api::{
-    Status,
     discovery::Discovery,
     objects::{PatchType, Target},
 };
@@ -36,7 +35,7 @@ pub(super) fn find(
 
 /// Reads the size.
 pub(super) async fn size(client: &Client, scale: &Target) -> Result<Size, String> {
-    let body = client.objects().get(scale).await.map_err(message)?;
+    let body = client.objects().get(scale).await.map_err(|status| status.message)?;
     let scale: Scale = decode(&body).map_err(|why| client::error::chain(&why))?;
     let status = scale.status.unwrap_or_default();
     Ok(Size {
@@ -50,9 +49,5 @@ pub(super) async fn size(client: &Client, scale: &Target) -> Result<Size, String
 pub(super) async fn resize(client: &Client, scale: &Target, replicas: i32) -> Result<(), String> {
     let patch = json!({"spec": {"replicas": replicas}}).to_string().into();
     let patched = client.objects().patch(scale, PatchType::Merge, patch, client.write_options()).await;
-    patched.map(|_| ()).map_err(message)
-}
-
-fn message(status: Status) -> String {
-    status.message
+    patched.map(|_| ()).map_err(|status| status.message)
 }

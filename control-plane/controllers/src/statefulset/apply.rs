@@ -58,21 +58,17 @@ impl Controller {
         revision: &str,
     ) -> Result<(), Error> {
         let wanted = pod::pod(set, template, ordinal, revision);
-        self.create_claims(set, ordinal, refs::name(&wanted)).await?;
+        let (name, owner) = (refs::name(&wanted), refs::name(set));
+        self.create_claims(set, ordinal, name).await?;
         match self.client.create(&wanted).await {
             Ok(made) => {
                 self.expectations.created(&ObjectKey::of(&set.metadata), std::iter::once(&made));
-                let message = format!(
-                    "Create Pod {} in StatefulSet {} successful",
-                    refs::name(&wanted),
-                    refs::name(set)
-                );
+                let message = format!("Create Pod {name} in StatefulSet {owner} successful");
                 self.recorder.normal(set, "SuccessfulCreate", message);
                 Ok(())
             }
             Err(error) => {
                 if !error.is_namespace_terminating() && !error.is_already_exists() {
-                    let (name, owner) = (refs::name(&wanted), refs::name(set));
                     let message =
                         format!("Create Pod {name} in StatefulSet {owner} failed error: {}", why(&error));
                     self.recorder.warning(set, "FailedCreate", message);

@@ -8,7 +8,7 @@ mod materials;
 mod service;
 mod status;
 
-use api::{GroupVersionResource, objects::PatchType};
+use api::objects::PatchType;
 use async_trait::async_trait;
 use client::{
     Client, Context, Error, Informer, Object, Queue, Rights,
@@ -16,6 +16,7 @@ use client::{
     events::Recorder,
     informer::{PartialObject, Selection},
     refs,
+    volumes::annotation,
 };
 use k8s_openapi::api::{
     core::v1::{Node, Service},
@@ -82,7 +83,7 @@ pub(crate) fn rights() -> Rights {
 pub(crate) fn start(context: &Context, _: &Options) {
     let queue = Queue::default();
     let definition: Informer<PartialObject> = context.informers.custom(
-        &GroupVersionResource::new("apiextensions.k8s.io", "v1", "customresourcedefinitions"),
+        &crate::discovery::definitions(),
         Selection::of_fields("metadata.name=httproutes.gateway.networking.k8s.io"),
     );
     let rings = queue.clone();
@@ -174,11 +175,8 @@ impl Reconcile for Controller {
 
 impl Controller {
     fn is_experimental(&self) -> bool {
-        self.definition.list().iter().filter_map(|one| one.metadata.annotations.as_ref()).any(|annotations| {
-            annotations
-                .get("gateway.networking.k8s.io/channel")
-                .is_some_and(|channel| channel == "experimental")
-        })
+        const CHANNEL: &str = "gateway.networking.k8s.io/channel";
+        self.definition.list().iter().any(|one| annotation(&one.metadata, CHANNEL) == Some("experimental"))
     }
 
     async fn write_routes<K: Object + k8s_openapi::Resource + WithStatus>(
