@@ -17,15 +17,7 @@ pub struct Events {
 impl Events {
     /// Reports about a pod.
     pub fn new(recorder: Recorder, pod: &Pod) -> Self {
-        let about = ObjectReference {
-            api_version: Some("v1".into()),
-            kind: Some("Pod".into()),
-            namespace: pod.metadata.namespace.clone(),
-            name: pod.metadata.name.clone(),
-            uid: pod.metadata.uid.clone(),
-            resource_version: pod.metadata.resource_version.clone(),
-            field_path: None,
-        };
+        let about = client::refs::object_reference(pod);
         let init = spec::containers(pod).filter(|(role, _)| *role != Role::Regular);
         let ephemeral = spec::of(pod).ephemeral_containers.iter().flatten();
         Self {

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use client::{attachments, local_volumes};
+use client::{attachments, clock::whole_seconds, local_volumes};
 use jiff::Timestamp;
 use k8s_openapi::{
     api::core::v1::{
@@ -22,7 +22,6 @@ use crate::{
     cri::{self, v1},
     device, limits,
     options::Options,
-    pod::status::whole_seconds,
     resources,
     sys::{Facts, Pressure},
 };

@@ -1,12 +1,10 @@
 //! The conditions of a pod that the agent owns. Others (readiness gates, PodScheduled of the scheduler) are
 //! only read.
 
+use client::clock::whole_seconds;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodCondition, PodStatus};
 
-use super::{
-    plan::{Context, Plan},
-    status::whole_seconds,
-};
+use super::plan::{Context, Plan};
 use crate::spec::{self, Role};
 
 /// Types of the conditions the agent writes.

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use client::clock::whole_seconds;
 use jiff::Timestamp;
 use k8s_openapi::{
     api::core::v1::{
@@ -12,7 +13,7 @@ use k8s_openapi::{
         ContainerStateWaiting, ContainerStatus, HostIP, Pod, PodIP, PodStatus, VolumeMount,
         VolumeMountStatus,
     },
-    apimachinery::pkg::{api::resource::Quantity, apis::meta::v1::Time},
+    apimachinery::pkg::api::resource::Quantity,
 };
 
 use super::{
@@ -101,11 +102,6 @@ fn ephemeral(context: Context<'_>, plan: &Plan, node: &Node, last: &PodStatus) -
         ContainerStatus { ready: false, started: None, ..status }
     };
     spec::ephemeral(context.pod).iter().map(row).collect()
-}
-
-/// A Time without its fraction, which the API would drop.
-pub fn whole_seconds(at: Timestamp) -> Time {
-    Time(Timestamp::from_second(at.as_second()).unwrap_or(at))
 }
 
 fn addresses(context: Context<'_>, node: &Node, phase: Phase, last: &PodStatus, status: &mut PodStatus) {
