@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use client::{Client, typed::Deletion};
+use client::{Client, error::chain, typed::Deletion};
 use k8s_openapi::{
     api::core::v1::{Node, Pod, PodStatus},
     apimachinery::pkg::apis::meta::v1::OwnerReference,
@@ -56,11 +56,7 @@ pub async fn apply(client: Client, node: String, plan: Plan) {
         if let Err(error) = deleted
             && !error.is_not_found()
         {
-            warn!(
-                pod = spec::name(&mirror),
-                error = client::error::chain(&error),
-                "a mirror pod could not be deleted"
-            );
+            warn!(pod = spec::name(&mirror), error = chain(&error), "a mirror pod could not be deleted");
         }
     }
     if plan.create.is_empty() {
@@ -69,16 +65,12 @@ pub async fn apply(client: Client, node: String, plan: Plan) {
     let owner = match client.get::<Node>("", &node).await {
         Ok(owner) => owner.metadata.uid.unwrap_or_default(),
         Err(error) => {
-            return warn!(error = client::error::chain(&error), "mirror pods cannot be created yet");
+            return warn!(error = chain(&error), "mirror pods cannot be created yet");
         }
     };
     for pod in plan.create {
         if let Err(error) = client.create(&mirror(&pod, &node, &owner)).await {
-            warn!(
-                pod = spec::name(&pod),
-                error = client::error::chain(&error),
-                "a mirror pod could not be created"
-            );
+            warn!(pod = spec::name(&pod), error = chain(&error), "a mirror pod could not be created");
         }
     }
 }
@@ -87,14 +79,8 @@ fn mirror(pod: &Pod, node: &str, node_uid: &str) -> Pod {
     let mut mirror = pod.clone();
     let hash = mirror.metadata.uid.take().unwrap_or_default();
     mirror.metadata.annotations.get_or_insert_default().insert(MIRROR.into(), hash);
-    mirror.metadata.owner_references = Some(vec![OwnerReference {
-        api_version: "v1".into(),
-        kind: "Node".into(),
-        name: node.to_owned(),
-        uid: node_uid.to_owned(),
-        controller: Some(true),
-        ..OwnerReference::default()
-    }]);
+    let owner = OwnerReference { controller: Some(true), ..crate::node::owner_reference(node, node_uid) };
+    mirror.metadata.owner_references = Some(vec![owner]);
     mirror.status = Some(PodStatus { phase: Some("Pending".into()), ..PodStatus::default() });
     mirror
 }

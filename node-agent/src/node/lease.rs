@@ -132,13 +132,8 @@ async fn renew(shared: &Shared, is_owned: bool, unreachable: Option<String>) -> 
 
 async fn owner(shared: &Shared) -> Option<OwnerReference> {
     let name = &shared.options.node_name;
-    Some(OwnerReference {
-        api_version: "v1".into(),
-        kind: "Node".into(),
-        name: name.clone(),
-        uid: shared.client.get::<Node>("", name).await.ok()?.metadata.uid?,
-        ..OwnerReference::default()
-    })
+    let uid = shared.client.get::<Node>("", name).await.ok()?.metadata.uid?;
+    Some(super::owner_reference(name, &uid))
 }
 
 #[cfg(test)]

@@ -15,3 +15,11 @@ pub mod neighbors;
 pub mod register;
 pub mod shutdown;
 pub mod status;
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+
+/// The reference that makes a Node an owner of an object.
+pub(crate) fn owner_reference(name: &str, uid: &str) -> OwnerReference {
+    let (name, uid) = (name.to_owned(), uid.to_owned());
+    OwnerReference { api_version: "v1".into(), kind: "Node".into(), name, uid, ..OwnerReference::default() }
+}

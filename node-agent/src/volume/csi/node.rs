@@ -9,7 +9,7 @@ use k8s_openapi::{
         core::v1::Node,
         storage::v1::{CSINode, CSINodeDriver, CSINodeSpec, VolumeNodeResources},
     },
-    apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference},
+    apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 use proto::csi::NodeGetInfoResponse;
 use serde_json::{Value, json};
@@ -91,13 +91,7 @@ async fn put(
             status: None,
             metadata: ObjectMeta {
                 name: Some(name.to_owned()),
-                owner_references: Some(vec![OwnerReference {
-                    api_version: "v1".into(),
-                    kind: "Node".into(),
-                    name: name.to_owned(),
-                    uid: refs::uid(node).to_owned(),
-                    ..OwnerReference::default()
-                }]),
+                owner_references: Some(vec![crate::node::owner_reference(name, refs::uid(node))]),
                 ..ObjectMeta::default()
             },
             spec: CSINodeSpec { drivers: drivers(&[]) },
