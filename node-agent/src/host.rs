@@ -182,8 +182,7 @@ impl Host for Local {
     }
 
     async fn prepare_sandbox(&self, options: &Options, pod: &Pod) -> io::Result<String> {
-        let logs = options.pod_log_dir(spec::namespace(pod), spec::name(pod), spec::uid(pod));
-        tokio::fs::create_dir_all(logs).await?;
+        tokio::fs::create_dir_all(options.log_dir_of(pod)).await?;
         // A host without a resolver configuration has none to pass on.
         Ok(tokio::fs::read_to_string(&options.resolv_conf).await.unwrap_or_default())
     }

@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::Pod;
 use tracing::warn;
 
-use crate::{limits, shared::Shared, spec};
+use crate::{limits, shared::Shared};
 
 /// Keeps logs beyond their container. `dir` is the log directory of a pod. All methods but `search` may block.
 pub trait LogArchive: Send + Sync {
@@ -33,7 +33,7 @@ pub(crate) async fn describe(shared: &Shared, pods: Vec<Arc<Pod>>) {
     if shared.log_archive.is_none() {
         return;
     }
-    let dir = |pod: &Pod| shared.options.pod_log_dir(spec::namespace(pod), spec::name(pod), spec::uid(pod));
+    let dir = |pod: &Pod| shared.options.log_dir_of(pod);
     let pods: Vec<(PathBuf, Arc<Pod>)> = pods.into_iter().map(|pod| (dir(&pod), pod)).collect();
     call(shared, move |archive| pods.iter().for_each(|(dir, pod)| archive.describe(dir, pod))).await;
 }

@@ -9,13 +9,13 @@ use std::{
 };
 
 use api::quantity::Quantity;
-use k8s_openapi::api::core::v1::Taint;
+use k8s_openapi::api::core::v1::{Pod, Taint};
 use serde::{Deserialize, Serialize};
 
 use crate::{
     Error, cpu,
     eviction::{self, signal::Threshold, soft::Soft},
-    limits,
+    limits, spec,
     sys::Facts,
 };
 
@@ -287,6 +287,11 @@ impl Options {
     /// Directory of one pod's logs.
     pub fn pod_log_dir(&self, namespace: &str, name: &str, uid: &str) -> PathBuf {
         self.log_root().join(format!("{namespace}_{name}_{uid}"))
+    }
+
+    /// [`Self::pod_log_dir`] for a Pod object.
+    pub fn log_dir_of(&self, pod: &Pod) -> PathBuf {
+        self.pod_log_dir(spec::namespace(pod), spec::name(pod), spec::uid(pod))
     }
 
     /// Directory of all pods' logs.

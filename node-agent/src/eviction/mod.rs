@@ -232,7 +232,7 @@ impl Watchdog {
 
     /// Its logs are the last that a pod loses.
     fn has_files(&self, pod: &Pod) -> bool {
-        storage::logs(&self.shared.options, pod).exists()
+        self.shared.options.log_dir_of(pod).exists()
     }
 
     async fn evict(&self, threshold: &Threshold, observed: &Observations, grace_s: i64) -> Option<Evicted> {

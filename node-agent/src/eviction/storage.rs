@@ -24,15 +24,11 @@ async fn measured(paths: Vec<PathBuf>) -> Vec<(u64, u64)> {
     tokio::task::spawn_blocking(measure).await.unwrap_or_default()
 }
 
-/// Where the logs of a pod are.
-pub fn logs(options: &Options, pod: &Pod) -> PathBuf {
-    options.pod_log_dir(spec::namespace(pod), spec::name(pod), spec::uid(pod))
-}
-
 /// Adds logs and the pod's directory to what the runtime knows of each pod. Volumes that are mounted or linked there do not count.
 pub async fn add(options: &Options, pods: &[Arc<Pod>], usage: &mut BTreeMap<String, Usage>) {
     for pod in pods {
-        for (bytes, inodes) in measured(vec![options.pod_dir(spec::uid(pod)), logs(options, pod)]).await {
+        for (bytes, inodes) in measured(vec![options.pod_dir(spec::uid(pod)), options.log_dir_of(pod)]).await
+        {
             let usage = usage.entry(spec::uid(pod).to_owned()).or_default();
             usage.disk_bytes += bytes;
             usage.inodes += inodes;
@@ -57,7 +53,7 @@ pub async fn excess(options: &Options, pod: &Pod, layers: Usage) -> Option<Strin
     let volumes: Vec<&Volume> = scratch(pod).collect();
     let containers: Vec<_> = spec::containers(pod).map(|(_, container)| container).collect();
     let paths = volumes.iter().map(|volume| volume::path(&pod_dir, volume));
-    let paths = paths.chain(containers.iter().map(|c| logs(options, pod).join(&c.name)));
+    let paths = paths.chain(containers.iter().map(|c| options.log_dir_of(pod).join(&c.name)));
     let sizes = measured(paths.collect()).await;
     let size = |at: usize| {
         Quantity::from_bytes(i64::try_from(sizes.get(at).map_or(0, |(bytes, _)| *bytes)).unwrap_or(i64::MAX))

@@ -163,7 +163,7 @@ pub(super) async fn remove_container(
     let outcome = shared.runtime.remove_container(&id).await;
     if outcome.is_ok() {
         let options = &shared.options;
-        let logs = options.pod_log_dir(spec::namespace(&pod), spec::name(&pod), spec::uid(&pod));
+        let logs = options.log_dir_of(&pod);
         let words = start::termination_file(&options.pod_dir(spec::uid(&pod)), &name, restarts);
         let log = logs.join(start::log_path(&name, restarts));
         log_archive::keep(&shared, &logs).await;
@@ -185,7 +185,7 @@ pub(super) async fn discard(shared: Arc<Shared>, pod: Arc<Pod>, containers: Vec<
             warn!(pod = spec::full_name(&pod), %error, "a container could not be removed to free the disk");
         }
     }
-    let logs = options.pod_log_dir(spec::namespace(&pod), spec::name(&pod), uid);
+    let logs = options.log_dir_of(&pod);
     log_archive::keep(&shared, &logs).await;
     shared.host.remove_dirs(vec![logs]).await;
     Outcome::Discarded

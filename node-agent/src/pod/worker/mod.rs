@@ -267,16 +267,14 @@ impl Worker {
             }
         };
         let Shared { options, host, .. } = &*self.shared;
-        let (namespace, name, uid) = (spec::namespace(&self.pod), spec::name(&self.pod), &self.uid);
+        let (pod, uid) = (&self.pod, &self.uid);
         for container in
             observed.containers.iter_mut().filter(|c| c.state == State::Exited && c.message.is_empty())
         {
             let words = self.words.entry(container.id.clone()).or_insert_with(|| {
                 let file =
                     start::termination_file(&options.pod_dir(uid), &container.name, container.restarts);
-                let log = options
-                    .pod_log_dir(namespace, name, uid)
-                    .join(start::log_path(&container.name, container.restarts));
+                let log = options.log_dir_of(pod).join(start::log_path(&container.name, container.restarts));
                 host.termination_message(container, &file, &log)
             });
             container.message.clone_from(words);
@@ -406,7 +404,7 @@ impl Worker {
             }
         }
         let options = &self.shared.options;
-        let logs = options.pod_log_dir(spec::namespace(&self.pod), spec::name(&self.pod), &self.uid);
+        let logs = options.log_dir_of(&self.pod);
         crate::log_archive::keep(&self.shared, &logs).await;
         self.shared.host.remove_dirs(vec![options.pod_dir(&self.uid), logs]).await;
         self.shared.reporter.forget(&self.uid);
