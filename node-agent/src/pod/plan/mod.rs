@@ -77,6 +77,24 @@ impl Plan {
         }
     }
 
+    /// Plans an action, or a wake-up if the action is not due yet.
+    fn act_when_due(&mut self, context: Context<'_>, due: Option<Timestamp>, action: Action) {
+        match due {
+            Some(due) if due > context.now => self.wake_at(due),
+            _ => self.act(context.memory, action),
+        }
+    }
+
+    /// Stops the remaining sandboxes, and returns whether all have stopped already.
+    fn stop_sandboxes(&mut self, Context { observed, memory, .. }: Context<'_>) -> bool {
+        let mut have_stopped = true;
+        for sandbox in observed.sandboxes.iter().filter(|s| !memory.sandboxes_stopped.contains(&s.id)) {
+            self.act(memory, Action::StopSandbox { id: sandbox.id.clone() });
+            have_stopped = false;
+        }
+        have_stopped
+    }
+
     pub(super) fn waits(&mut self, name: &str, reason: &str, message: String) {
         self.waiting.insert(name.to_owned(), Waiting { reason: reason.to_owned(), message });
     }

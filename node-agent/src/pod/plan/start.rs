@@ -15,12 +15,9 @@ use crate::{
 };
 
 pub(super) fn start(context: Context<'_>, plan: &mut Plan) {
-    let Context { pod, observed, memory, now } = context;
-    match memory.volumes_due {
-        Some(due) if due > now => plan.wake_at(due),
-        Some(_) => plan.act(memory, Action::MountVolumes),
-        None if !memory.volumes_ready => plan.act(memory, Action::MountVolumes),
-        None => {}
+    let Context { pod, observed, memory, .. } = context;
+    if memory.volumes_due.is_some() || !memory.volumes_ready {
+        plan.act_when_due(context, memory.volumes_due, Action::MountVolumes);
     }
     let is_clear = restart::clear_earlier_rounds(context, plan);
     match observed.usable_sandbox(spec::host_network(pod)) {
@@ -38,7 +35,7 @@ pub(super) fn start(context: Context<'_>, plan: &mut Plan) {
 
 /// What is left of earlier sandboxes goes; then there is a new one.
 fn replace_sandbox(context: Context<'_>, plan: &mut Plan) {
-    let Context { pod, observed, memory, now } = context;
+    let Context { pod, observed, memory, .. } = context;
     let grace_s = spec::grace_s(pod);
     for container in observed.running() {
         let message = "Pod sandbox changed, it will be killed and re-created.".to_owned();
@@ -47,28 +44,15 @@ fn replace_sandbox(context: Context<'_>, plan: &mut Plan) {
     if observed.running().next().is_some() {
         return;
     }
-    let mut left = false;
-    for sandbox in &observed.sandboxes {
-        if !memory.sandboxes_stopped.contains(&sandbox.id) {
-            plan.act(memory, Action::StopSandbox { id: sandbox.id.clone() });
-            left = true;
-        }
-    }
-    if left || !memory.volumes_ready {
-        return;
-    }
-    match memory.sandbox_due {
-        Some(due) if due > now => plan.wake_at(due),
-        _ => {
-            let attempt = observed.sandboxes.first().map_or(0, |s| s.attempt + 1);
-            plan.act(memory, Action::CreateSandbox { attempt });
-        }
+    if plan.stop_sandboxes(context) && memory.volumes_ready {
+        let attempt = observed.sandboxes.first().map_or(0, |s| s.attempt + 1);
+        plan.act_when_due(context, memory.sandbox_due, Action::CreateSandbox { attempt });
     }
 }
 
 /// Changes limits, unless the last attempt has just failed.
 fn resize(context: Context<'_>, plan: &mut Plan, sandbox_id: String) {
-    let Context { pod, observed, memory, now } = context;
+    let Context { pod, observed, memory, .. } = context;
     // The pod's limits cannot shrink around a container that still has its old ones.
     let is_stopped = |c: &Container| memory.again.contains(&c.id) && memory.kills.contains_key(&c.id);
     let stops = |action: &Action| matches!(action, Action::Kill { again: true, .. });
@@ -87,10 +71,7 @@ fn resize(context: Context<'_>, plan: &mut Plan, sandbox_id: String) {
     } else if plan.resizes.is_empty() && !memory.resize.pod_limits_due {
         return;
     }
-    match memory.resize.due {
-        Some(due) if due > now => plan.wake_at(due),
-        _ => plan.act(memory, Action::Resize { sandbox_id, ids: plan.resizes.clone() }),
-    }
+    plan.act_when_due(context, memory.resize.due, Action::Resize { sandbox_id, ids: plan.resizes.clone() });
 }
 
 /// Starts what was added to look at the pod, even while it is being initialized. It runs once, whatever becomes of it.

@@ -35,37 +35,26 @@ pub(super) fn stop(context: Context<'_>, plan: &mut Plan) {
     if memory.files == Files::ToDiscard {
         return plan.act(memory, Action::Discard);
     }
-    let mut left = false;
-    for sandbox in observed.sandboxes.iter().filter(|s| !memory.sandboxes_stopped.contains(&s.id)) {
-        plan.act(memory, Action::StopSandbox { id: sandbox.id.clone() });
-        left = true;
-    }
-    if left {
+    if !plan.stop_sandboxes(context) {
         return;
     }
     if memory.torn_down {
         plan.finished = true;
         return delete(context, plan);
     }
-    match memory.teardown_due {
-        Some(due) if due > context.now => plan.wake_at(due),
-        _ => plan.act(memory, Action::TearDown),
-    }
+    plan.act_when_due(context, memory.teardown_due, Action::TearDown);
 }
 
 /// Nothing is left but the object: the API may forget it.
 fn delete(context: Context<'_>, plan: &mut Plan) {
-    let Context { pod, memory, now, .. } = context;
+    let Context { pod, memory, .. } = context;
     let done_here = pod.metadata.deletion_grace_period_seconds == Some(0)
         && pod.metadata.finalizers.as_ref().is_some_and(|f| !f.is_empty());
     // What only waits for finalizers is no longer ours to delete.
     if !spec::is_deleting(pod) || memory.removed || done_here {
         return;
     }
-    match memory.delete_due {
-        Some(due) if due > now => plan.wake_at(due),
-        _ => plan.act(memory, Action::Delete),
-    }
+    plan.act_when_due(context, memory.delete_due, Action::Delete);
 }
 
 /// Of each container the newest incarnation and the last dead one are kept; of sandboxes the newest and those
