@@ -8,7 +8,7 @@ use std::{collections::HashMap, time::Duration};
 use client::backoff::Backoff;
 use jiff::Timestamp;
 
-use crate::sys::clock::after;
+use crate::{limits, sys::clock::after};
 
 /// Consecutive failures by key, and the waits that follow from them. Knows no clock: times are passed in.
 #[derive(Clone, Debug)]
@@ -21,6 +21,13 @@ pub struct Retries {
 struct Entry {
     failures: u32,
     updated: Timestamp,
+}
+
+impl Default for Retries {
+    /// The backoff of container restarts and image pulls.
+    fn default() -> Self {
+        Self::new(limits::RESTART_BACKOFF_MIN, limits::RESTART_BACKOFF_MAX)
+    }
 }
 
 impl Retries {

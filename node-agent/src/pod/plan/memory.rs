@@ -6,7 +6,6 @@ use jiff::Timestamp;
 
 use super::Key;
 use crate::{
-    limits,
     pod::{backoff::Retries, resize},
     probe::Health,
 };
@@ -36,7 +35,7 @@ pub struct StartFailure {
 }
 
 /// Why a pod that could still run must not.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Stop {
     /// For `status.reason`.
     pub reason: String,
@@ -53,20 +52,15 @@ pub struct Stop {
 impl Stop {
     /// The pod is to blame.
     pub fn new(reason: &str, message: impl Into<String>) -> Self {
-        Self {
-            reason: reason.to_owned(),
-            message: message.into(),
-            is_disruption: false,
-            grace_s: None,
-            discards_files: false,
-        }
+        Self { reason: reason.to_owned(), message: message.into(), ..Self::default() }
     }
 }
 
 /// The containers, logs and emptyDir volumes of a pod.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Files {
     /// Logs can be read until the pod is deleted.
+    #[default]
     Kept,
     /// The node needs the space.
     ToDiscard,
@@ -75,7 +69,7 @@ pub enum Files {
 }
 
 /// What the worker remembers between plans. Losing it costs nothing but repeated waits.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Memory {
     /// Actions under way.
     pub busy: BTreeSet<Key>,
@@ -127,31 +121,5 @@ impl Memory {
         ];
         dues.into_iter().flatten().for_each(|due| *due = now);
         self.failures.values_mut().for_each(|failure| failure.retry_at = now);
-    }
-}
-
-impl Default for Memory {
-    fn default() -> Self {
-        let waits = || Retries::new(limits::RESTART_BACKOFF_MIN, limits::RESTART_BACKOFF_MAX);
-        Self {
-            busy: BTreeSet::new(),
-            removed: false,
-            stopped: None,
-            files: Files::Kept,
-            volumes_ready: false,
-            volumes_due: None,
-            sandbox_due: None,
-            sandboxes_stopped: BTreeSet::new(),
-            torn_down: false,
-            teardown_due: None,
-            delete_due: None,
-            failures: BTreeMap::new(),
-            restarts: waits(),
-            pulls: waits(),
-            kills: BTreeMap::new(),
-            again: BTreeSet::new(),
-            resize: resize::Memory::default(),
-            health: BTreeMap::new(),
-        }
     }
 }

@@ -69,14 +69,7 @@ impl Record {
             name: self.name.clone(),
             lifecycle: if is_ephemeral { Lifecycle::Ephemeral } else { Lifecycle::Persistent },
             mode: if self.volume_mode == "Block" { Mode::Block } else { Mode::Filesystem },
-            read_only: false,
-            fs_type: String::new(),
-            attributes: std::collections::HashMap::new(),
-            mount_options: Vec::new(),
-            access_modes: Vec::new(),
-            stage_secret: None,
-            publish_secret: None,
-            expand_secret: None,
+            ..Volume::default()
         }
     }
 

@@ -14,18 +14,20 @@ use super::{Error, driver::Capabilities};
 use crate::spec;
 
 /// What containers get.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Mode {
     /// A directory.
+    #[default]
     Filesystem,
     /// A device.
     Block,
 }
 
 /// How long a volume lives.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Lifecycle {
     /// Until somebody deletes its PersistentVolume.
+    #[default]
     Persistent,
     /// As long as its pod, whose specification describes it.
     Ephemeral,
@@ -42,7 +44,7 @@ impl Lifecycle {
 }
 
 /// A volume.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Volume {
     /// Whose it is.
     pub driver: String,
@@ -110,11 +112,8 @@ impl Volume {
             read_only: source.read_only.unwrap_or(false),
             fs_type: source.fs_type.unwrap_or_default(),
             attributes: source.volume_attributes.into_iter().flatten().collect(),
-            mount_options: Vec::new(),
-            access_modes: Vec::new(),
-            stage_secret: None,
             publish_secret: secret,
-            expand_secret: None,
+            ..Self::default()
         })
     }
 
