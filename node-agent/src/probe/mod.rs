@@ -74,9 +74,14 @@ type Key = (String, Purpose);
 
 /// The probes of one pod.
 pub struct Set {
-    verdicts: Arc<Mutex<BTreeMap<Key, bool>>>,
+    context: Arc<Context>,
     tasks: JoinSet<()>,
     running: BTreeMap<Key, tokio::task::AbortHandle>,
+}
+
+/// The state that the probes of one pod share.
+struct Context {
+    verdicts: Mutex<BTreeMap<Key, bool>>,
     changed: Arc<Notify>,
     /// Tells the probes that wait for a startup probe of each new verdict.
     verdict_given: watch::Sender<()>,
@@ -119,17 +124,9 @@ impl Set {
         changed: Arc<Notify>,
         report: Report,
     ) -> Self {
-        Self {
-            verdicts: Arc::default(),
-            tasks: JoinSet::new(),
-            running: BTreeMap::new(),
-            changed,
-            verdict_given: watch::Sender::new(()),
-            at_once,
-            host,
-            clock,
-            report,
-        }
+        let (verdicts, verdict_given) = (Mutex::default(), watch::Sender::new(()));
+        let context = Arc::new(Context { verdicts, changed, verdict_given, at_once, host, clock, report });
+        Self { context, tasks: JoinSet::new(), running: BTreeMap::new() }
     }
 
     /// Runs the probes of exactly these containers.
@@ -143,7 +140,7 @@ impl Set {
             }
             stays
         });
-        self.verdicts.lock().retain(|(id, _), _| ids.contains(id.as_str()));
+        self.context.verdicts.lock().retain(|(id, _), _| ids.contains(id.as_str()));
         for container in &containers {
             for purpose in PURPOSES {
                 let key = (container.subject.container_id.clone(), purpose);
@@ -159,7 +156,7 @@ impl Set {
 
     /// What is known of a running container.
     pub fn health(&self, id: &str, container: &Container) -> Health {
-        let verdicts = self.verdicts.lock();
+        let verdicts = self.context.verdicts.lock();
         let verdict = |purpose: Purpose| verdicts.get(&(id.to_owned(), purpose)).copied();
         let started = container.startup_probe.is_none() || verdict(Purpose::Startup) == Some(true);
         Health {
@@ -178,7 +175,7 @@ impl Set {
             Purpose::Liveness => None,
         });
         if let Some(verdict) = before {
-            self.verdicts.lock().insert(key.clone(), verdict);
+            self.context.verdicts.lock().insert(key.clone(), verdict);
         }
         let task = Task {
             key,
@@ -187,13 +184,7 @@ impl Set {
             subject: container.subject.clone(),
             started_at: container.started_at,
             has_startup: container.subject.container.startup_probe.is_some(),
-            verdicts: Arc::clone(&self.verdicts),
-            changed: Arc::clone(&self.changed),
-            verdict_given: self.verdict_given.clone(),
-            at_once: Arc::clone(&self.at_once),
-            host: Arc::clone(&self.host),
-            clock: self.clock.clone(),
-            report: Arc::clone(&self.report),
+            context: Arc::clone(&self.context),
         };
         self.tasks.spawn(Box::new(task).run())
     }
@@ -206,13 +197,7 @@ struct Task {
     subject: Subject,
     started_at: Timestamp,
     has_startup: bool,
-    verdicts: Arc<Mutex<BTreeMap<Key, bool>>>,
-    changed: Arc<Notify>,
-    verdict_given: watch::Sender<()>,
-    at_once: Arc<Semaphore>,
-    host: Arc<dyn Host>,
-    clock: Clock,
-    report: Report,
+    context: Arc<Context>,
 }
 
 impl Task {
@@ -222,10 +207,10 @@ impl Task {
         };
         let period = seconds(self.probe.period_seconds, 10).max(Duration::from_secs(1));
         // The start is in the future if the clock was set back.
-        let started_at = self.started_at.min(self.clock.now());
+        let started_at = self.started_at.min(self.context.clock.now());
         let first = clock::after(started_at, seconds(self.probe.initial_delay_seconds, 0));
-        self.clock.sleep_until(first).await;
-        let mut verdicts = self.verdict_given.subscribe();
+        self.context.clock.sleep_until(first).await;
+        let mut verdicts = self.context.verdict_given.subscribe();
         while self.is_early() && verdicts.changed().await.is_ok() {}
         let mut tally = Tally::new(&self.probe);
         let mut ticks = tokio::time::interval(period);
@@ -235,8 +220,8 @@ impl Task {
             if self.is_over() {
                 return;
             }
-            let Ok(permit) = self.at_once.acquire().await else { return };
-            let mut check = self.host.probe(&self.subject, self.purpose, &self.probe);
+            let Ok(permit) = self.context.at_once.acquire().await else { return };
+            let mut check = self.context.host.probe(&self.subject, self.purpose, &self.probe);
             let in_turn = tokio::time::timeout(crate::limits::PROBE_TURN_MAX, &mut check).await;
             drop(permit);
             let finding = match in_turn {
@@ -249,13 +234,13 @@ impl Task {
 
     /// Liveness and readiness wait until the container has started.
     fn is_early(&self) -> bool {
-        let startup = || self.verdicts.lock().get(&(self.key.0.clone(), Purpose::Startup)).copied();
+        let startup = || self.context.verdicts.lock().get(&(self.key.0.clone(), Purpose::Startup)).copied();
         self.purpose != Purpose::Startup && self.has_startup && startup() != Some(true)
     }
 
     /// A startup probe that has its verdict is done, and so is a failed liveness probe: the container goes.
     fn is_over(&self) -> bool {
-        let verdict = self.verdicts.lock().get(&self.key).copied();
+        let verdict = self.context.verdicts.lock().get(&self.key).copied();
         match self.purpose {
             Purpose::Startup => verdict.is_some(),
             Purpose::Liveness => verdict == Some(false),
@@ -265,15 +250,15 @@ impl Task {
 
     fn take(&self, tally: &mut Tally, finding: &Finding) {
         if *finding != Finding::Success {
-            (self.report)(&self.subject.container.name, self.purpose, finding);
+            (self.context.report)(&self.subject.container.name, self.purpose, finding);
         }
         // A probe that could not be run counts as a failure, as upstream counts it.
         let Some(verdict) = tally.count(matches!(finding, Finding::Success | Finding::Warning(_))) else {
             return;
         };
-        if self.verdicts.lock().insert(self.key.clone(), verdict) != Some(verdict) {
-            self.changed.notify_one();
-            self.verdict_given.send_replace(());
+        if self.context.verdicts.lock().insert(self.key.clone(), verdict) != Some(verdict) {
+            self.context.changed.notify_one();
+            self.context.verdict_given.send_replace(());
         }
     }
 }
