@@ -21,7 +21,7 @@ use tokio::io::AsyncReadExt;
 
 use super::{
     find::Fault,
-    route::{Body, full},
+    route::{Body, full, response},
 };
 use crate::{host_paths, limits};
 
@@ -50,8 +50,7 @@ pub async fn answer(root: PathBuf, parts: &[&str]) -> Result<Response<Body>, Fau
             (BodyExt::boxed_unsync(StreamBody::new(frames)), "text/plain; charset=utf-8")
         }
     };
-    let mut answer = Response::new(body);
-    answer.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
+    let mut answer = response(kind, body);
     answer.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     Ok(answer)
 }

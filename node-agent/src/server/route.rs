@@ -164,15 +164,11 @@ impl Routes {
                 let query = Query::of(request.uri().query());
                 self.logs(namespace, pod, container, &query).await
             }
-            ["exec", namespace, pod, container] => self.exec(request, namespace, pod, "", container).await,
-            ["exec", namespace, pod, uid, container] => {
-                self.exec(request, namespace, pod, uid, container).await
+            ["exec" | "attach", namespace, pod, container] => {
+                self.exec_or_attach(request, parts[0], namespace, pod, "", container).await
             }
-            ["attach", namespace, pod, container] => {
-                self.attach(request, namespace, pod, "", container).await
-            }
-            ["attach", namespace, pod, uid, container] => {
-                self.attach(request, namespace, pod, uid, container).await
+            ["exec" | "attach", namespace, pod, uid, container] => {
+                self.exec_or_attach(request, parts[0], namespace, pod, uid, container).await
             }
             ["portForward", namespace, pod] => self.port_forward(request, namespace, pod, "").await,
             ["portForward", namespace, pod, uid] => self.port_forward(request, namespace, pod, uid).await,
@@ -225,9 +221,7 @@ impl Routes {
             shutdown.run_until_cancelled(copy).await;
         });
         let frames = ReceiverStream::new(receiver).map(|chunk| chunk.map(Frame::data));
-        let mut answer = Response::new(BodyExt::boxed_unsync(StreamBody::new(frames)));
-        answer.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain"));
-        Ok(answer)
+        Ok(response("text/plain", BodyExt::boxed_unsync(StreamBody::new(frames))))
     }
 
     async fn kept_logs(&self, query: &Query) -> Result<Response<Body>, Fault> {
@@ -239,14 +233,13 @@ impl Routes {
         let failed = |why: String| Fault::new(StatusCode::INTERNAL_SERVER_ERROR, why);
         let found = archive.search(search).await.map_err(|why| failed(chain(&why)))?;
         let json = serde_json::to_vec(&found).map_err(|why| failed(why.to_string()))?;
-        let mut answer = Response::new(full(json));
-        answer.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
-        Ok(answer)
+        Ok(response("application/json", full(json)))
     }
 
-    async fn exec(
+    async fn exec_or_attach(
         &self,
         request: Request<Incoming>,
+        verb: &str,
         namespace: &str,
         pod: &str,
         uid: &str,
@@ -254,45 +247,21 @@ impl Routes {
     ) -> Result<Response<Body>, Fault> {
         let query = Query::of(request.uri().query());
         let pod = find::pod(&self.shared, &self.pods, namespace, pod, uid)?;
-        let id = find::running(&self.shared, &pod, container).await?;
+        let container_id = find::running(&self.shared, &pod, container).await?;
         let tty = query.is_set(&["tty"]);
-        let asked = v1::ExecRequest {
-            container_id: id,
-            cmd: query.all("command"),
-            tty,
-            stdin: query.is_set(&["input", "stdin"]),
-            stdout: query.is_set(&["output", "stdout"]),
-            stderr: query.is_set(&["error", "stderr"]) && !tty,
-        };
-        if !(asked.stdin || asked.stdout || asked.stderr) {
+        let stdin = query.is_set(&["input", "stdin"]);
+        let stdout = query.is_set(&["output", "stdout"]);
+        let stderr = query.is_set(&["error", "stderr"]) && !tty;
+        let url = if verb == "attach" {
+            self.shared.runtime.attach(v1::AttachRequest { container_id, tty, stdin, stdout, stderr }).await
+        } else if stdin || stdout || stderr {
+            let cmd = query.all("command");
+            self.shared.runtime.exec(v1::ExecRequest { container_id, cmd, tty, stdin, stdout, stderr }).await
+        } else {
             let why = "you must specify at least 1 of stdin, stdout, stderr";
             return Err(Fault::new(StatusCode::BAD_REQUEST, why));
-        }
-        let url = self.shared.runtime.exec(asked).await.map_err(Fault::of_runtime)?;
-        stream::proxy(request, &url, &self.tasks, &self.shutdown).await
-    }
-
-    async fn attach(
-        &self,
-        request: Request<Incoming>,
-        namespace: &str,
-        pod: &str,
-        uid: &str,
-        container: &str,
-    ) -> Result<Response<Body>, Fault> {
-        let query = Query::of(request.uri().query());
-        let pod = find::pod(&self.shared, &self.pods, namespace, pod, uid)?;
-        let id = find::running(&self.shared, &pod, container).await?;
-        let tty = query.is_set(&["tty"]);
-        let asked = v1::AttachRequest {
-            container_id: id,
-            tty,
-            stdin: query.is_set(&["input", "stdin"]),
-            stdout: query.is_set(&["output", "stdout"]),
-            stderr: query.is_set(&["error", "stderr"]) && !tty,
         };
-        let url = self.shared.runtime.attach(asked).await.map_err(Fault::of_runtime)?;
-        stream::proxy(request, &url, &self.tasks, &self.shutdown).await
+        stream::proxy(request, &url.map_err(Fault::of_runtime)?, &self.tasks, &self.shutdown).await
     }
 
     async fn port_forward(
@@ -321,18 +290,21 @@ pub fn full(bytes: impl Into<Bytes>) -> Body {
     Full::new(bytes.into()).map_err(|never| match never {}).boxed_unsync()
 }
 
+/// A response with status 200 and the given content type.
+pub fn response(content_type: &'static str, body: Body) -> Response<Body> {
+    let mut answer = Response::new(body);
+    answer.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
+    answer
+}
+
 fn text(code: StatusCode, message: impl Into<String>) -> Response<Body> {
-    let mut answer = Response::new(full(message.into()));
+    let mut answer = response("text/plain; version=0.0.4; charset=utf-8", full(message.into()));
     *answer.status_mut() = code;
-    let kind = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
-    answer.headers_mut().insert(header::CONTENT_TYPE, kind);
     answer
 }
 
 fn json_answer(value: &serde_json::Value) -> Response<Body> {
-    let mut answer = Response::new(full(value.to_string()));
-    answer.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    answer
+    response("application/json", full(value.to_string()))
 }
 
 #[cfg(test)]
