@@ -145,7 +145,6 @@ fn resources(
     started: &HashMap<String, i64>,
 ) -> Page {
     let now = i64::try_from(now.as_nanosecond()).unwrap_or(i64::MAX);
-    let nowhere = || (String::new(), String::new(), None);
     let place = |stat: &v1::ContainerStats| -> Option<SeriesLabels> {
         let label = |key: &str| stat.attributes.as_ref()?.labels.get(key).cloned();
         Some((label(labels::POD_NAMESPACE)?, label(labels::POD_NAME)?, label(labels::CONTAINER_NAME)))
@@ -165,61 +164,29 @@ fn resources(
         let created = *started.get(&stat.attributes.as_ref()?.id)?;
         Some((created as f64 / 1e9, 0))
     });
-    let (of_pods, bytes_of_pods) = (by_pod(&cpu), by_pod(&memory));
+    let of_node = |number: f64| vec![(SeriesLabels::default(), number, now)];
+    let (cpu_of_pods, memory_of_pods) = (by_pod(&cpu), by_pod(&memory));
     let mut page = Page::new(Format::Plain);
-    for (name, kind, help, rows) in [
-        (
-            "node_cpu_usage_seconds_total",
-            Kind::Counter,
-            "Cumulative cpu time consumed by the node in core-seconds",
-            vec![(nowhere(), seconds(node.cpu_nanos), now)],
-        ),
-        (
-            "node_memory_working_set_bytes",
-            Kind::Gauge,
-            "Current working set of the node in bytes",
-            vec![(nowhere(), node.working_set_bytes as f64, now)],
-        ),
-        (
-            "node_swap_usage_bytes",
-            Kind::Gauge,
-            "Current swap usage of the node in bytes",
-            vec![(nowhere(), node.swap_bytes as f64, now)],
-        ),
-        (
-            "container_start_time_seconds",
-            Kind::Gauge,
-            "Start time of the container since unix epoch in seconds",
-            starts,
-        ),
-        (
-            "container_cpu_usage_seconds_total",
-            Kind::Counter,
-            "Cumulative cpu time consumed by the container in core-seconds",
-            cpu,
-        ),
-        (
-            "container_memory_working_set_bytes",
-            Kind::Gauge,
-            "Current working set of the container in bytes",
-            memory,
-        ),
-        (
-            "pod_cpu_usage_seconds_total",
-            Kind::Counter,
-            "Cumulative cpu time consumed by the pod in core-seconds",
-            of_pods,
-        ),
-        (
-            "pod_memory_working_set_bytes",
-            Kind::Gauge,
-            "Current working set of the pod in bytes",
-            bytes_of_pods,
-        ),
-    ] {
+    let mut write = |name: &'static str, kind: Kind, help: &'static str, rows: Vec<Row>| {
         let mut family = page.family(name, kind, help);
         rows.iter().for_each(|row| timed(&mut family, row));
-    }
+    };
+    let help = "Cumulative cpu time consumed by the node in core-seconds";
+    write("node_cpu_usage_seconds_total", Kind::Counter, help, of_node(seconds(node.cpu_nanos)));
+    let help = "Current working set of the node in bytes";
+    write("node_memory_working_set_bytes", Kind::Gauge, help, of_node(node.working_set_bytes as f64));
+    let help = "Current swap usage of the node in bytes";
+    write("node_swap_usage_bytes", Kind::Gauge, help, of_node(node.swap_bytes as f64));
+    let help = "Start time of the container since unix epoch in seconds";
+    write("container_start_time_seconds", Kind::Gauge, help, starts);
+    let help = "Cumulative cpu time consumed by the container in core-seconds";
+    write("container_cpu_usage_seconds_total", Kind::Counter, help, cpu);
+    let help = "Current working set of the container in bytes";
+    write("container_memory_working_set_bytes", Kind::Gauge, help, memory);
+    let help = "Cumulative cpu time consumed by the pod in core-seconds";
+    write("pod_cpu_usage_seconds_total", Kind::Counter, help, cpu_of_pods);
+    let help = "Current working set of the pod in bytes";
+    write("pod_memory_working_set_bytes", Kind::Gauge, help, memory_of_pods);
     page
 }
 
