@@ -258,45 +258,22 @@ struct Verdict {
 pub const CONDITIONS: [&str; 4] = ["MemoryPressure", "DiskPressure", "PIDPressure", "Ready"];
 
 fn conditions(inputs: &Inputs, last: &NodeStatus) -> Vec<NodeCondition> {
-    let pressure = |kind: Pressure, yes: &'static str, no: &'static str, words: [&str; 2]| {
-        let high = inputs.pressure.contains(&kind);
-        Verdict {
-            status: high,
-            reason: if high { yes } else { no },
-            message: words[usize::from(high)].to_owned(),
-        }
+    let under = |kind: Pressure| condition(kind.condition(), pressure(kind, inputs), inputs.now, last);
+    let ready = condition("Ready", ready(inputs), inputs.now, last);
+    vec![under(Pressure::Memory), under(Pressure::Disk), under(Pressure::Processes), ready]
+}
+
+fn pressure(kind: Pressure, inputs: &Inputs) -> Verdict {
+    let status = inputs.pressure.contains(&kind);
+    let (reason, has) = match (kind, status) {
+        (Pressure::Memory, true) => ("KubeletHasInsufficientMemory", "insufficient memory available"),
+        (Pressure::Memory, false) => ("KubeletHasSufficientMemory", "sufficient memory available"),
+        (Pressure::Disk, true) => ("KubeletHasDiskPressure", "disk pressure"),
+        (Pressure::Disk, false) => ("KubeletHasNoDiskPressure", "no disk pressure"),
+        (Pressure::Processes, true) => ("KubeletHasInsufficientPID", "insufficient PID available"),
+        (Pressure::Processes, false) => ("KubeletHasSufficientPID", "sufficient PID available"),
     };
-    let verdicts = [
-        (
-            "MemoryPressure",
-            pressure(
-                Pressure::Memory,
-                "KubeletHasInsufficientMemory",
-                "KubeletHasSufficientMemory",
-                ["kubelet has sufficient memory available", "kubelet has insufficient memory available"],
-            ),
-        ),
-        (
-            "DiskPressure",
-            pressure(
-                Pressure::Disk,
-                "KubeletHasDiskPressure",
-                "KubeletHasNoDiskPressure",
-                ["kubelet has no disk pressure", "kubelet has disk pressure"],
-            ),
-        ),
-        (
-            "PIDPressure",
-            pressure(
-                Pressure::Processes,
-                "KubeletHasInsufficientPID",
-                "KubeletHasSufficientPID",
-                ["kubelet has sufficient PID available", "kubelet has insufficient PID available"],
-            ),
-        ),
-        ("Ready", ready(inputs)),
-    ];
-    verdicts.into_iter().map(|(r#type, verdict)| condition(r#type, verdict, inputs.now, last)).collect()
+    Verdict { status, reason, message: format!("kubelet has {has}") }
 }
 
 fn condition(r#type: &str, verdict: Verdict, now: Timestamp, last: &NodeStatus) -> NodeCondition {
