@@ -203,23 +203,10 @@ impl Shared {
         let selection = Selection { namespace: namespace.to_owned(), fields, ..Selection::default() };
         let listeners: Arc<Listeners> = Arc::default();
         let copy = match reference.kind {
-            Kind::ConfigMap => {
-                let informer = informers.select::<ConfigMap>(selection);
-                let heard = Arc::clone(&listeners);
-                informer.on_change(move |_| ring(&heard));
-                Copy::ConfigMap(informer)
-            }
-            Kind::Secret => {
-                let informer = informers.select::<Secret>(selection);
-                let heard = Arc::clone(&listeners);
-                informer.on_change(move |_| ring(&heard));
-                Copy::Secret(informer)
-            }
+            Kind::ConfigMap => Copy::ConfigMap(notifying(informers.select(selection), &listeners)),
+            Kind::Secret => Copy::Secret(notifying(informers.select(selection), &listeners)),
             Kind::TrustBundle | Kind::Signer => {
-                let informer = informers.select::<ClusterTrustBundle>(selection);
-                let heard = Arc::clone(&listeners);
-                informer.on_change(move |_| ring(&heard));
-                Copy::TrustBundles(informer)
+                Copy::TrustBundles(notifying(informers.select(selection), &listeners))
             }
         };
         Watched { copy, _slot: slot, source, listeners, _stop: stop.drop_guard() }
@@ -234,6 +221,13 @@ fn ring(listeners: &Listeners) {
         }
         None => false,
     });
+}
+
+/// Makes an informer notify the listeners of every change.
+fn notifying<K: client::Object>(informer: Informer<K>, listeners: &Arc<Listeners>) -> Informer<K> {
+    let listeners = Arc::clone(listeners);
+    informer.on_change(move |_| ring(&listeners));
+    informer
 }
 
 /// What one pod refers to, kept up to date while it lives.
