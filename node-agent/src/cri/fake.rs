@@ -37,8 +37,6 @@ struct State {
     execs: BTreeMap<String, i32>,
     refuse: BTreeMap<&'static str, (u32, Error)>,
     calls: Vec<String>,
-    not_ready: bool,
-    pod_cidr: String,
 }
 
 #[derive(Clone)]
@@ -92,11 +90,6 @@ impl Fake {
         self.state.lock().refuse.insert(call, (times, error));
     }
 
-    /// Whether the runtime says it is ready.
-    pub fn set_ready(&self, ready: bool) {
-        self.state.lock().not_ready = !ready;
-    }
-
     /// What was asked so far: calls that change something, with the name of their subject.
     pub fn calls(&self) -> Vec<String> {
         self.state.lock().calls.clone()
@@ -131,11 +124,6 @@ impl Fake {
     pub fn counts(&self) -> (usize, usize) {
         let state = self.state.lock();
         (state.sandboxes.len(), state.containers.len())
-    }
-
-    /// The pod network that was set.
-    pub fn pod_cidr(&self) -> String {
-        self.state.lock().pod_cidr.clone()
     }
 
     fn begin(&self, call: &'static str, subject: &str) -> Result<()> {
@@ -222,13 +210,8 @@ impl Runtime for Fake {
     }
 
     async fn status(&self) -> Result<v1::RuntimeStatus> {
-        let status = !self.state.lock().not_ready;
-        let condition = |r#type: &str| v1::RuntimeCondition {
-            r#type: r#type.into(),
-            status,
-            reason: String::new(),
-            message: String::new(),
-        };
+        let condition =
+            |kind: &str| v1::RuntimeCondition { r#type: kind.into(), status: true, ..Default::default() };
         Ok(v1::RuntimeStatus { conditions: vec![condition("RuntimeReady"), condition("NetworkReady")] })
     }
 
@@ -237,8 +220,7 @@ impl Runtime for Fake {
         Ok(vec![v1::RuntimeHandler { name: String::new(), features: Some(features) }])
     }
 
-    async fn update_pod_cidr(&self, cidr: &str) -> Result<()> {
-        self.state.lock().pod_cidr = cidr.to_owned();
+    async fn update_pod_cidr(&self, _cidr: &str) -> Result<()> {
         Ok(())
     }
 
