@@ -1,11 +1,15 @@
 //! CRI on a machine in memory.
 
-use std::{collections::HashMap, net::IpAddr, time::Duration};
+use std::{net::IpAddr, time::Duration};
 
 use async_trait::async_trait;
 use jiff::Timestamp;
 use node_agent::{
-    cri::{Error, Events, Kind, PullProgress, Result, Runtime, Selector, labels, v1},
+    cri::{
+        Error, Events, Kind, PullProgress, Result, Runtime, Selector,
+        fake::{listed_container, listed_sandbox, matches, no_such},
+        labels, v1,
+    },
     sys::clock::after,
 };
 use prost::Message;
@@ -114,17 +118,9 @@ impl Runtime for Machine {
     }
 
     async fn list_sandboxes(&self, selector: Selector) -> Result<Vec<v1::PodSandbox>> {
-        let row = |status: v1::PodSandboxStatus| v1::PodSandbox {
-            id: status.id,
-            metadata: status.metadata,
-            state: status.state,
-            created_at: status.created_at,
-            labels: status.labels,
-            ..v1::PodSandbox::default()
-        };
         Ok(self.with(|state, _| {
             let all = candidates(state, &selector).map(|(_, sandbox)| sandbox_status(sandbox));
-            all.filter(|status| matches(&status.labels, &selector)).map(row).collect()
+            all.filter(|status| matches(&status.labels, &selector)).map(listed_sandbox).collect()
         }))
     }
 
@@ -192,21 +188,7 @@ impl Runtime for Machine {
     }
 
     async fn list_containers(&self, selector: Selector) -> Result<Vec<v1::Container>> {
-        let row = |container: &Container| {
-            let status = container_status(container);
-            v1::Container {
-                id: status.id,
-                pod_sandbox_id: container.sandbox.to_string(),
-                metadata: status.metadata,
-                image: status.image,
-                image_ref: status.image_ref,
-                state: status.state,
-                created_at: status.created_at,
-                labels: status.labels,
-                annotations: status.annotations,
-                image_id: status.image_id,
-            }
-        };
+        let row = |c: &Container| listed_container(container_status(c), c.sandbox.to_string());
         Ok(self.with(|state, _| {
             let sandboxes: Vec<u64> = candidates(state, &selector).map(|(id, _)| *id).collect();
             let inside = state.containers.values().filter(|container| sandboxes.contains(&container.sandbox));
@@ -332,10 +314,6 @@ fn candidates<'a>(state: &'a State, selector: &'a Selector) -> impl Iterator<Ite
     state.sandboxes.iter().filter(move |(_, sandbox)| uid.is_none_or(|uid| *uid == sandbox.pod.uid))
 }
 
-fn matches(labels: &HashMap<String, String>, selector: &Selector) -> bool {
-    selector.iter().all(|(key, value)| labels.get(key) == Some(value))
-}
-
 fn sandbox_status(sandbox: &Sandbox) -> v1::PodSandboxStatus {
     let state = if sandbox.is_ready {
         v1::PodSandboxState::SandboxReady
@@ -374,10 +352,6 @@ fn image(name: &str) -> v1::Image {
 
 fn nanos(at: Timestamp) -> i64 {
     i64::try_from(at.as_nanosecond()).unwrap_or(i64::MAX)
-}
-
-fn no_such(what: &str, id: &str) -> Error {
-    Error::new(Kind::NotFound, format!("{what} {id:?} not found"))
 }
 
 fn no_process() -> Error {

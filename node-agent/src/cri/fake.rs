@@ -181,12 +181,36 @@ fn is_running(container: &v1::ContainerStatus) -> bool {
     container.state == v1::ContainerState::ContainerRunning as i32
 }
 
-fn matches(labels: &std::collections::HashMap<String, String>, selector: &Selector) -> bool {
+/// Whether labels match a selector.
+pub fn matches(labels: &std::collections::HashMap<String, String>, selector: &Selector) -> bool {
     selector.iter().all(|(key, value)| labels.get(key) == Some(value))
 }
 
-fn no_such(what: &str, id: &str) -> Error {
+/// The error for a sandbox or container that does not exist.
+pub fn no_such(what: &str, id: &str) -> Error {
     Error::new(Kind::NotFound, format!("{what} {id:?} not found"))
+}
+
+/// The entry for a sandbox in a list.
+pub fn listed_sandbox(status: v1::PodSandboxStatus) -> v1::PodSandbox {
+    let v1::PodSandboxStatus { id, metadata, state, created_at, labels, annotations, .. } = status;
+    v1::PodSandbox { id, metadata, state, created_at, labels, annotations, runtime_handler: String::new() }
+}
+
+/// The entry for a container in a list.
+pub fn listed_container(status: v1::ContainerStatus, pod_sandbox_id: String) -> v1::Container {
+    v1::Container {
+        id: status.id,
+        pod_sandbox_id,
+        metadata: status.metadata,
+        image: status.image,
+        image_ref: status.image_ref,
+        state: status.state,
+        created_at: status.created_at,
+        labels: status.labels,
+        annotations: status.annotations,
+        image_id: status.image_id,
+    }
 }
 
 fn image_of(name: &str) -> v1::Image {
@@ -283,16 +307,7 @@ impl Runtime for Fake {
     async fn list_sandboxes(&self, selector: Selector) -> Result<Vec<v1::PodSandbox>> {
         let state = self.state.lock();
         let chosen = state.sandboxes.values().filter(|s| matches(&s.status.labels, &selector));
-        let row = |s: &Sandbox| v1::PodSandbox {
-            id: s.status.id.clone(),
-            metadata: s.status.metadata.clone(),
-            state: s.status.state,
-            created_at: s.status.created_at,
-            labels: s.status.labels.clone(),
-            annotations: s.status.annotations.clone(),
-            runtime_handler: String::new(),
-        };
-        Ok(chosen.map(row).collect())
+        Ok(chosen.map(|s| listed_sandbox(s.status.clone())).collect())
     }
 
     async fn create_container(
@@ -376,19 +391,8 @@ impl Runtime for Fake {
     async fn list_containers(&self, selector: Selector) -> Result<Vec<v1::Container>> {
         let state = self.state.lock();
         let chosen = state.containers.values().filter(|c| matches(&c.labels, &selector));
-        let row = |c: &v1::ContainerStatus| v1::Container {
-            id: c.id.clone(),
-            pod_sandbox_id: state.owners.get(&c.id).cloned().unwrap_or_default(),
-            metadata: c.metadata.clone(),
-            image: c.image.clone(),
-            image_ref: c.image_ref.clone(),
-            state: c.state,
-            created_at: c.created_at,
-            labels: c.labels.clone(),
-            annotations: c.annotations.clone(),
-            image_id: c.image_id.clone(),
-        };
-        Ok(chosen.map(row).collect())
+        let owner = |id: &str| state.owners.get(id).cloned().unwrap_or_default();
+        Ok(chosen.map(|c| listed_container(c.clone(), owner(&c.id))).collect())
     }
 
     async fn container_status(&self, id: &str) -> Result<v1::ContainerStatus> {
