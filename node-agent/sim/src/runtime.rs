@@ -3,14 +3,13 @@
 use std::{net::IpAddr, time::Duration};
 
 use async_trait::async_trait;
-use jiff::Timestamp;
 use node_agent::{
     cri::{
         Error, Events, Kind, PullProgress, Result, Runtime, Selector,
         fake::{listed_container, listed_sandbox, matches, no_such},
         labels, v1,
     },
-    sys::clock::after,
+    sys::clock::{after, to_nanos},
 };
 use prost::Message;
 
@@ -83,7 +82,7 @@ impl Runtime for Machine {
             let status = v1::PodSandboxStatus {
                 id: id.to_string(),
                 metadata: config.metadata.clone(),
-                created_at: nanos(now),
+                created_at: to_nanos(now),
                 network: Some(v1::PodSandboxNetworkStatus {
                     ip,
                     additional_ips: ips.map(|ip| v1::PodIp { ip }).collect(),
@@ -141,7 +140,7 @@ impl Runtime for Machine {
             let status = v1::ContainerStatus {
                 id: id.to_string(),
                 metadata: config.metadata,
-                created_at: nanos(now),
+                created_at: to_nanos(now),
                 image_ref: config.image.as_ref().map(|image| image.image.clone()).unwrap_or_default(),
                 image: config.image,
                 labels: config.labels,
@@ -325,10 +324,10 @@ fn sandbox_status(sandbox: &Sandbox) -> v1::PodSandboxStatus {
 
 fn container_status(container: &Container) -> v1::ContainerStatus {
     let mut status: v1::ContainerStatus = decode(&container.status);
-    status.started_at = container.started_at.map_or(0, nanos);
+    status.started_at = container.started_at.map_or(0, to_nanos);
     let state = match container.exit.filter(|_| container.has_exited) {
         Some((at, code)) => {
-            (status.finished_at, status.exit_code) = (nanos(at), code);
+            (status.finished_at, status.exit_code) = (to_nanos(at), code);
             status.reason = if code == 0 { "Completed" } else { "Error" }.into();
             v1::ContainerState::ContainerExited
         }
@@ -348,10 +347,6 @@ fn image(name: &str) -> v1::Image {
     let uid = Some(v1::Int64Value { value: 65_534 });
     let (id, repo_tags) = (format!("{IMAGE_ID}{name}"), vec![name.to_owned()]);
     v1::Image { id, repo_tags, size: limits::IMAGE_BYTES, uid, ..v1::Image::default() }
-}
-
-fn nanos(at: Timestamp) -> i64 {
-    i64::try_from(at.as_nanosecond()).unwrap_or(i64::MAX)
 }
 
 fn no_process() -> Error {

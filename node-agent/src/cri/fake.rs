@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::sync::broadcast;
 
 use super::{Error, Events, Kind, PullProgress, Result, Runtime, Selector, v1};
-use crate::sys::Clock;
+use crate::sys::{Clock, clock::to_nanos};
 
 /// Events kept for a slow reader.
 const EVENTS_MAX: usize = 1_024;
@@ -138,16 +138,12 @@ impl Fake {
         Ok(())
     }
 
-    fn nanos(&self) -> i64 {
-        i64::try_from(self.clock.now().as_nanosecond()).unwrap_or(i64::MAX)
-    }
-
     fn end(&self, id: &str, code: i32) {
         self.end_because(id, code, if code == 0 { "Completed" } else { "Error" }, "");
     }
 
     fn end_because(&self, id: &str, code: i32, reason: &str, message: &str) {
-        let now = self.nanos();
+        let now = to_nanos(self.clock.now());
         let mut state = self.state.lock();
         let Some(container) = state.containers.get_mut(id) else { return };
         if container.state == v1::ContainerState::ContainerExited as i32 {
@@ -166,7 +162,7 @@ impl Fake {
         let _ = self.events.send(v1::ContainerEventResponse {
             container_id: id.into(),
             container_event_type: kind as i32,
-            created_at: self.nanos(),
+            created_at: to_nanos(self.clock.now()),
             pod_sandbox_status: sandbox.map(|s| s.status.clone()),
             containers_statuses: Vec::new(),
         });
@@ -251,7 +247,7 @@ impl Runtime for Fake {
     async fn run_sandbox(&self, config: v1::PodSandboxConfig, _handler: &str) -> Result<String> {
         let name = config.metadata.as_ref().map(|m| m.name.clone()).unwrap_or_default();
         self.begin("run_sandbox", &name)?;
-        let created_at = self.nanos();
+        let created_at = to_nanos(self.clock.now());
         let mut state = self.state.lock();
         state.next_id += 1;
         let id = format!("sandbox-{:04}", state.next_id);
@@ -318,7 +314,7 @@ impl Runtime for Fake {
     ) -> Result<String> {
         let name = config.metadata.as_ref().map(|m| m.name.clone()).unwrap_or_default();
         self.begin("create_container", &name)?;
-        let created_at = self.nanos();
+        let created_at = to_nanos(self.clock.now());
         let mut state = self.state.lock();
         let ready = state.sandboxes.get(sandbox_id).map(|s| s.status.state);
         if ready != Some(v1::PodSandboxState::SandboxReady as i32) {
@@ -346,7 +342,7 @@ impl Runtime for Fake {
     }
 
     async fn start_container(&self, id: &str) -> Result<()> {
-        let now = self.nanos();
+        let now = to_nanos(self.clock.now());
         let (name, scripted) = {
             let mut state = self.state.lock();
             let container = state.containers.get(id).ok_or_else(|| no_such("container", id))?;

@@ -15,7 +15,7 @@ use crate::{
     csi::upkeep::{Usage, Usages},
     shared::Shared,
     spec,
-    sys::facts::Consumption,
+    sys::{clock::to_nanos, facts::Consumption},
     volume,
 };
 
@@ -144,7 +144,7 @@ fn resources(
     stats: &[v1::ContainerStats],
     started: &HashMap<String, i64>,
 ) -> Page {
-    let now = i64::try_from(now.as_nanosecond()).unwrap_or(i64::MAX);
+    let now = to_nanos(now);
     let place = |stat: &v1::ContainerStats| -> Option<SeriesLabels> {
         let label = |key: &str| stat.attributes.as_ref()?.labels.get(key).cloned();
         Some((label(labels::POD_NAMESPACE)?, label(labels::POD_NAME)?, label(labels::CONTAINER_NAME)))

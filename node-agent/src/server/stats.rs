@@ -14,7 +14,7 @@ use crate::{
     csi::upkeep,
     shared::Shared,
     sys::{
-        clock::from_nanos,
+        clock::{from_nanos, to_nanos},
         counters,
         facts::{self, Consumption},
     },
@@ -117,7 +117,6 @@ fn with_volumes(shared: &Shared, time: &str, mut pods: Vec<Value>) -> Vec<Value>
 
 fn node(shared: &Shared, sampler: &Sampler, now: Timestamp) -> Value {
     let used = Consumption::read();
-    let at_nanos = i64::try_from(now.as_nanosecond()).unwrap_or(i64::MAX);
     let time = now.to_string();
     let (processes, ids) = facts::processes();
     json!({
@@ -127,7 +126,7 @@ fn node(shared: &Shared, sampler: &Sampler, now: Timestamp) -> Value {
         "swap": {"time": time, "swapUsageBytes": used.swap_bytes},
         "cpu": {
             "time": time,
-            "usageNanoCores": sampler.rate("", at_nanos, used.cpu_nanos),
+            "usageNanoCores": sampler.rate("", to_nanos(now), used.cpu_nanos),
             "usageCoreNanoSeconds": used.cpu_nanos,
         },
         "memory": {

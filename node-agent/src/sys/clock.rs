@@ -61,3 +61,8 @@ pub fn after(at: Timestamp, delay: std::time::Duration) -> Timestamp {
 pub fn from_nanos(nanos: i64) -> Option<Timestamp> {
     if nanos <= 0 { None } else { Timestamp::from_nanosecond(i128::from(nanos)).ok() }
 }
+
+/// Nanoseconds since 1970, as CRI represents time.
+pub fn to_nanos(at: Timestamp) -> i64 {
+    i64::try_from(at.as_nanosecond()).unwrap_or(i64::MAX)
+}
