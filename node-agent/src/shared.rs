@@ -11,6 +11,7 @@ use tokio::sync::{Semaphore, watch};
 use crate::{
     cpu, credential_provider, cri, csi, device, dra,
     env::field::Allocatable,
+    events::Events,
     host::Host,
     keyed_mutex::KeyedMutex,
     limits, manifest,
@@ -110,6 +111,11 @@ impl Shared {
     /// The node's addresses.
     pub fn host_ips(&self) -> Vec<String> {
         self.node.read().ips.clone()
+    }
+
+    /// The recorder of events about a pod.
+    pub fn events(&self, pod: &Pod) -> Events {
+        Events::new(self.recorder.clone(), pod)
     }
 
     /// Whether a pod has something that no other may get before all of it has ended.

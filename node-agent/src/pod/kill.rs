@@ -33,7 +33,7 @@ pub struct Kill {
 impl Kill {
     /// Does it.
     pub async fn run(self) -> cri::Result<()> {
-        let events = Events::new(self.shared.recorder.clone(), &self.pod);
+        let events = self.shared.events(&self.pod);
         let mut left_s = self.grace_s.max(0);
         if self.first {
             events.container(&self.name, "Killing", self.message.clone());

@@ -102,7 +102,7 @@ impl Target {
 impl Start {
     /// Does it, with events.
     pub async fn run(self) -> Result<(), Failure> {
-        let events = Events::new(self.shared.recorder.clone(), &self.pod);
+        let events = self.shared.events(&self.pod);
         let outcome = Box::pin(self.steps(&events)).await;
         if let Err(failure) = &outcome
             && failure.reason != CANCELLED

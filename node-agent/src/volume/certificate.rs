@@ -21,7 +21,7 @@ use rcgen::{CertificateParams, DistinguishedName, KeyPair, RsaKeySize};
 use serde_json::json;
 
 use super::payload;
-use crate::{events::Events, limits, shared::Shared, spec, sys::clock::after};
+use crate::{limits, shared::Shared, spec, sys::clock::after};
 
 /// The name of a volume, and the place of a source in it.
 pub type Place = (String, usize);
@@ -156,7 +156,7 @@ impl Slot {
         let is_late = self.refused.is_some() || after(refresh_at, limits::POD_CERTIFICATE_RETRY) <= now;
         if is_late && self.quiet_until <= now {
             self.quiet_until = after(now, limits::POD_CERTIFICATE_RETRY);
-            Events::new(shared.recorder.clone(), pod).warning("CertificateOverdueForRefresh", chain(&why));
+            shared.events(pod).warning("CertificateOverdueForRefresh", chain(&why));
         }
         Ok(())
     }

@@ -118,7 +118,7 @@ impl Worker {
     pub fn new(shared: Arc<Shared>, pod: Arc<Pod>, input: watch::Receiver<Input>, wake: Arc<Notify>) -> Self {
         let sources_changed = Arc::new(Notify::new());
         let hold = Arc::new(shared.references.hold(&pod, &sources_changed));
-        let events = Events::new(shared.recorder.clone(), &pod);
+        let events = shared.events(&pod);
         let report: probe::Report =
             Arc::new(move |name, purpose, finding| health::unhealthy(&events, name, purpose, finding));
         let probes = probe::Set::new(
@@ -366,7 +366,7 @@ impl Worker {
     }
 
     fn events(&self) -> Events {
-        Events::new(self.shared.recorder.clone(), &self.pod)
+        self.shared.events(&self.pod)
     }
 
     /// Waits for anything that could change the plan.

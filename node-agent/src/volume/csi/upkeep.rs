@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use api::objects::PatchType;
-use client::{Informer, error::chain, events::EventType, refs, volumes};
+use client::{Informer, error::chain, refs, volumes};
 use futures::{StreamExt, stream};
 use k8s_openapi::{
     api::core::v1::{self as core, PersistentVolume, PersistentVolumeClaim, Pod},
@@ -24,7 +24,6 @@ use super::{
     volume::{Lifecycle, Mode, Volume},
 };
 use crate::{
-    events::Events,
     limits,
     shared::Shared,
     spec,
@@ -145,14 +144,6 @@ impl Used {
         }
     }
 
-    fn report(&self, shared: &Shared, kind: EventType, reason: &str, message: String) {
-        let events = Events::new(shared.recorder.clone(), &self.pod);
-        match kind {
-            EventType::Normal => events.normal(reason, message),
-            EventType::Warning => events.warning(reason, message),
-        }
-    }
-
     async fn persistent(&self, shared: &Shared) -> Option<PersistentVolume> {
         shared.client.get::<PersistentVolume>("", &self.record.name).await.ok()
     }
@@ -168,7 +159,7 @@ impl Used {
         let Some(volume) = volume else { return };
         if let Err(why) = mount::again(shared, &self.pod, &volume, driver).await {
             let text = chain(&Failure::new(&self.volume.name, why));
-            self.report(shared, EventType::Warning, "FailedMount", text);
+            shared.events(&self.pod).warning("FailedMount", text);
         }
     }
 
@@ -200,12 +191,12 @@ impl Used {
             Ok(()) => {
                 let node = &shared.options.node_name;
                 let text = format!("MountVolume.NodeExpandVolume succeeded for volume {name:?} {node}");
-                self.report(shared, EventType::Normal, "FileSystemResizeSuccessful", text);
+                shared.events(&self.pod).normal("FileSystemResizeSuccessful", text);
             }
             Err(why) => {
                 let text =
                     format!("MountVolume.NodeExpandVolume failed for volume {name:?} : {}", chain(&why));
-                self.report(shared, EventType::Warning, "VolumeResizeFailed", text);
+                shared.events(&self.pod).warning("VolumeResizeFailed", text);
             }
         }
     }
