@@ -9,33 +9,20 @@ use super::Error;
 
 /// Checks (and for the `...OrCreate` types makes) a path of the host.
 pub fn check(path: &str, r#type: &str) -> Result<(), Error> {
-    let fault = |what| Err(Error::HostPathMismatch(path.to_owned(), what));
-    let meta = fs::metadata(path);
-    let kind = meta.as_ref().ok().map(fs::Metadata::file_type);
-    match r#type {
-        "" => Ok(()),
-        "DirectoryOrCreate" => match kind {
-            Some(kind) if kind.is_dir() => Ok(()),
-            Some(_) => fault("a directory"),
-            None => make_dir(path).map_err(|e| Error::Operation("create", path.into(), e)),
-        },
-        "FileOrCreate" => match kind {
-            Some(kind) if kind.is_file() => Ok(()),
-            Some(_) => fault("a file"),
-            None => make_file(path).map_err(|e| Error::Operation("create", path.into(), e)),
-        },
-        "Directory" if kind.is_some_and(|k| k.is_dir()) => Ok(()),
-        "File" if kind.is_some_and(|k| k.is_file()) => Ok(()),
-        "Socket" if kind.is_some_and(|k| k.is_socket()) => Ok(()),
-        "CharDevice" if kind.is_some_and(|k| k.is_char_device()) => Ok(()),
-        "BlockDevice" if kind.is_some_and(|k| k.is_block_device()) => Ok(()),
-        "Directory" => fault("a directory"),
-        "File" => fault("a file"),
-        "Socket" => fault("a socket file"),
-        "CharDevice" => fault("a character device"),
-        "BlockDevice" => fault("a block device"),
-        other => Err(Error::HostPathType(other.to_owned())),
-    }
+    let kind = fs::metadata(path).ok().map(|found| found.file_type());
+    let not_created = |e| Error::Operation("create", path.into(), e);
+    let (is_expected, expected) = match r#type {
+        "" => return Ok(()),
+        "DirectoryOrCreate" if kind.is_none() => return make_dir(path).map_err(not_created),
+        "FileOrCreate" if kind.is_none() => return make_file(path).map_err(not_created),
+        "Directory" | "DirectoryOrCreate" => (kind.is_some_and(|k| k.is_dir()), "a directory"),
+        "File" | "FileOrCreate" => (kind.is_some_and(|k| k.is_file()), "a file"),
+        "Socket" => (kind.is_some_and(|k| k.is_socket()), "a socket file"),
+        "CharDevice" => (kind.is_some_and(|k| k.is_char_device()), "a character device"),
+        "BlockDevice" => (kind.is_some_and(|k| k.is_block_device()), "a block device"),
+        other => return Err(Error::HostPathType(other.to_owned())),
+    };
+    if is_expected { Ok(()) } else { Err(Error::HostPathMismatch(path.to_owned(), expected)) }
 }
 
 /// With its parents. Their modes are not changed afterwards: that could reach what a pod puts in their place.
