@@ -150,7 +150,7 @@ fn containers_ready(pod: &Pod, status: &PodStatus) -> Verdict {
 
 fn ready(pod: &Pod, containers: &Verdict) -> Verdict {
     if !containers.holds {
-        return Verdict { holds: false, reason: containers.reason, message: containers.message.clone() };
+        return Verdict::no(containers.reason, containers.message.clone());
     }
     let present = spec::status(pod).conditions.as_deref().unwrap_or(&[]);
     let mut missing = Vec::new();

@@ -40,20 +40,17 @@ pub struct Node {
 /// Computes the status. `last` is what was reported before (by this agent or the one before it).
 pub fn generate(context: Context<'_>, plan: &Plan, node: &Node, last: &PodStatus) -> PodStatus {
     let pod = context.pod;
-    let rows = |role_is_init: bool, specs: &[ContainerSpec], last: &Option<Vec<ContainerStatus>>| {
-        let row = |c: &ContainerSpec| {
-            let role = match (role_is_init, spec::is_sidecar(c)) {
-                (true, true) => Role::Sidecar,
-                (true, false) => Role::Init,
-                (false, _) => Role::Regular,
-            };
-            let before = last.iter().flatten().find(|s| s.name == c.name);
-            container(context, plan, node, role, c, before)
+    let (mut init, mut regular) =
+        (Vec::with_capacity(spec::init(pod).len()), Vec::with_capacity(spec::regular(pod).len()));
+    for (role, c) in spec::containers(pod) {
+        let (rows, known) = if role == Role::Regular {
+            (&mut regular, &last.container_statuses)
+        } else {
+            (&mut init, &last.init_container_statuses)
         };
-        specs.iter().map(row).collect::<Vec<_>>()
-    };
-    let init = rows(true, spec::init(pod), &last.init_container_statuses);
-    let regular = rows(false, spec::regular(pod), &last.container_statuses);
+        let before = known.iter().flatten().find(|s| s.name == c.name);
+        rows.push(container(context, plan, node, role, c, before));
+    }
     let ephemeral = ephemeral(context, plan, node, last);
     let stop = context.memory.stopped.as_ref().or(plan.stop.as_ref());
     // A pod that the node refused has no containers, not even some that wait.
@@ -166,7 +163,8 @@ fn container(
         }
         State::Created => status.state = Some(beginning(context.pod)),
         State::Unknown => {
-            status.state = before.and_then(|b| b.state.clone()).or_else(|| Some(lost(Some(seen), node)));
+            let gone = || Some(lost(Some(id_of(node, seen)), "The container could not be located"));
+            status.state = before.and_then(|b| b.state.clone()).or_else(gone);
         }
     }
     if let Some(why) = plan.waiting.get(&container.name).filter(|_| seen.state != State::Running) {
@@ -226,7 +224,8 @@ fn known(context: Context<'_>, before: &ContainerStatus, fresh: ContainerStatus)
     if state.terminated.is_some() {
         return ContainerStatus { started: Some(false), ..before.clone() };
     }
-    let gone = ContainerState { terminated: Some(unknown_end(before)), ..ContainerState::default() };
+    let message = "The container could not be located when the pod was terminated";
+    let gone = lost(before.container_id.clone(), message);
     let base = ContainerStatus { ready: false, started: Some(false), ..before.clone() };
     if spec::is_deleting(context.pod) || context.memory.removed {
         return ContainerStatus { state: Some(gone), ..base };
@@ -237,22 +236,12 @@ fn known(context: Context<'_>, before: &ContainerStatus, fresh: ContainerStatus)
     ContainerStatus { state: fresh.state, last_state: Some(gone), ..base }
 }
 
-fn unknown_end(before: &ContainerStatus) -> ContainerStateTerminated {
-    ContainerStateTerminated {
-        reason: Some("ContainerStatusUnknown".into()),
-        message: Some("The container could not be located when the pod was terminated".into()),
-        exit_code: 137,
-        container_id: before.container_id.clone(),
-        ..ContainerStateTerminated::default()
-    }
-}
-
-fn lost(seen: Option<&Container>, node: &Node) -> ContainerState {
+fn lost(container_id: Option<String>, message: &str) -> ContainerState {
     let end = ContainerStateTerminated {
         reason: Some("ContainerStatusUnknown".into()),
-        message: Some("The container could not be located".into()),
+        message: Some(message.into()),
         exit_code: 137,
-        container_id: seen.map(|c| id_of(node, c)),
+        container_id,
         ..ContainerStateTerminated::default()
     };
     ContainerState { terminated: Some(end), ..ContainerState::default() }
