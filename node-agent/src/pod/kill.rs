@@ -55,19 +55,12 @@ impl Kill {
         };
         let begun = tokio::time::Instant::now();
         let limit = Duration::from_secs(u64::try_from(grace_s).unwrap_or(0));
-        match tokio::time::timeout(limit, self.shared.host.hook(&target, hook)).await {
-            Ok(Ok(())) => {}
-            Ok(Err(why)) => {
-                events.container_warning(
-                    &self.name,
-                    "FailedPreStopHook",
-                    format!("PreStopHook failed: {why}"),
-                );
-            }
-            Err(_) => {
-                let text = format!("PreStopHook did not end within the grace period of {grace_s}s");
-                events.container_warning(&self.name, "FailedPreStopHook", text);
-            }
+        let failure = match tokio::time::timeout(limit, self.shared.host.hook(&target, hook)).await {
+            Ok(outcome) => outcome.err().map(|why| format!("PreStopHook failed: {why}")),
+            Err(_) => Some(format!("PreStopHook did not end within the grace period of {grace_s}s")),
+        };
+        if let Some(text) = failure {
+            events.container_warning(&self.name, "FailedPreStopHook", text);
         }
         let used = i64::try_from(begun.elapsed().as_secs()).unwrap_or(grace_s);
         (grace_s - used).max(AFTER_HOOK_S).max(limits::GRACE_S_MIN)

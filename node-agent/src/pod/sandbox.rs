@@ -36,7 +36,7 @@ pub fn config(
         log_directory: options.pod_log_dir(namespace, name, uid).to_string_lossy().into_owned(),
         dns_config: Some(dns::of(pod, options, resolv_conf)),
         port_mappings: port_mappings(pod),
-        labels: pod_labels(pod),
+        labels: spec::labels(&pod.metadata).clone().into_iter().chain(identity_labels(pod)).collect(),
         annotations: spec::annotations(&pod.metadata).clone().into_iter().collect(),
         linux: Some(v1::LinuxPodSandboxConfig {
             cgroup_parent: resources::cgroup_parent(&options.cgroup_root, pod),
@@ -49,15 +49,14 @@ pub fn config(
     }
 }
 
-/// The labels by which everything of a pod is found again.
-pub fn pod_labels(pod: &Pod) -> HashMap<String, String> {
+/// The labels that identify the pod of a sandbox or container.
+pub(super) fn identity_labels(pod: &Pod) -> HashMap<String, String> {
     let own = [
         (labels::POD_NAME, spec::name(pod)),
         (labels::POD_NAMESPACE, spec::namespace(pod)),
         (labels::POD_UID, spec::uid(pod)),
     ];
-    let own = own.map(|(key, value)| (key.to_owned(), value.to_owned()));
-    spec::labels(&pod.metadata).clone().into_iter().chain(own).collect()
+    own.map(|(key, value)| (key.to_owned(), value.to_owned())).into()
 }
 
 fn port_mappings(pod: &Pod) -> Vec<v1::PortMapping> {

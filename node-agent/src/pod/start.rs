@@ -108,8 +108,9 @@ impl Start {
             && failure.reason != CANCELLED
         {
             let text = match failure.reason {
-                "ErrImagePull" | "ErrImageNeverPull" => format!("Error: {}", failure.reason),
-                "InvalidImageName" => "Error: InvalidImageName".to_owned(),
+                "ErrImagePull" | "ErrImageNeverPull" | "InvalidImageName" => {
+                    format!("Error: {}", failure.reason)
+                }
                 _ => format!("Error: {}", failure.message),
             };
             if failure.reason != "PostStartHookError" {
@@ -183,17 +184,13 @@ impl Start {
             None => Err(cancelled()),
             Some(Ok(())) => Ok(()),
             Some(Err(why)) => {
-                events.container_warning(
-                    &self.name,
-                    "FailedPostStartHook",
-                    format!("PostStartHook failed: {why}"),
-                );
-                let killing = "FailedPostStartHook".to_owned();
-                events.container(&self.name, "Killing", killing);
+                let text = format!("PostStartHook failed: {why}");
+                events.container_warning(&self.name, "FailedPostStartHook", text.clone());
+                events.container(&self.name, "Killing", "FailedPostStartHook");
                 // The outcome shows in the container's state; a failure here is seen and repeated there.
                 let stopped = self.shared.runtime.stop_container(id, spec::grace_s(&self.pod)).await;
                 let more = stopped.err().map(|e| format!("; {}", e.message)).unwrap_or_default();
-                Err(Failure::new("PostStartHookError", format!("PostStartHook failed: {why}{more}")))
+                Err(Failure::new("PostStartHookError", format!("{text}{more}")))
             }
         }
     }
@@ -304,13 +301,9 @@ impl Start {
     }
 
     fn labels(&self) -> HashMap<String, String> {
-        let own = [
-            (labels::POD_NAME, spec::name(&self.pod)),
-            (labels::POD_NAMESPACE, spec::namespace(&self.pod)),
-            (labels::POD_UID, spec::uid(&self.pod)),
-            (labels::CONTAINER_NAME, self.name.as_str()),
-        ];
-        own.map(|(key, value)| (key.to_owned(), value.to_owned())).into()
+        let mut own = sandbox::identity_labels(&self.pod);
+        own.insert(labels::CONTAINER_NAME.to_owned(), self.name.clone());
+        own
     }
 
     fn annotations(&self, container: &Container, images: &volume::mounts::Images) -> HashMap<String, String> {

@@ -11,7 +11,10 @@ use crate::{
         observed::{Container, Observed, State},
         plan::Key,
     },
-    probe::{self, Health, Probed, check::Subject},
+    probe::{
+        self, Health, Probed,
+        check::{Finding, Subject},
+    },
     spec::{self, Role},
 };
 
@@ -70,24 +73,13 @@ impl Worker {
 }
 
 /// Tells people of a probe that did not succeed.
-pub(super) fn unhealthy(
-    events: &Events,
-    name: &str,
-    purpose: probe::Purpose,
-    finding: &probe::check::Finding,
-) {
+pub(super) fn unhealthy(events: &Events, name: &str, purpose: probe::Purpose, finding: &Finding) {
     let purpose = purpose.as_str();
-    match finding {
-        probe::check::Finding::Success => {}
-        probe::check::Finding::Warning(why) => {
-            events.container_warning(name, "ProbeWarning", format!("{purpose} probe warning: {why}"));
-        }
-        probe::check::Finding::Failure(why) => {
-            events.container_warning(name, "Unhealthy", format!("{purpose} probe failed: {why}"));
-        }
-        probe::check::Finding::Error(why) => {
-            let text = format!("{purpose} probe errored and resulted in unknown state: {why}");
-            events.container_warning(name, "Unhealthy", text);
-        }
-    }
+    let (reason, outcome, why) = match finding {
+        Finding::Success => return,
+        Finding::Warning(why) => ("ProbeWarning", "warning", why),
+        Finding::Failure(why) => ("Unhealthy", "failed", why),
+        Finding::Error(why) => ("Unhealthy", "errored and resulted in unknown state", why),
+    };
+    events.container_warning(name, reason, format!("{purpose} probe {outcome}: {why}"));
 }
