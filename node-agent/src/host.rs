@@ -211,11 +211,8 @@ impl Host for Local {
     async fn remove_container_files(&self, file: PathBuf, log: PathBuf) {
         let older = gc::logs::rotated(&log).unwrap_or_default();
         for path in older.into_iter().chain([log, file]) {
-            match tokio::fs::remove_file(&path).await {
-                Err(e) if e.kind() != io::ErrorKind::NotFound => {
-                    warn!(path = %path.display(), error = %e, "a file of a removed container could not be deleted");
-                }
-                _ => {}
+            if let Err(e) = volume::ignore_missing(tokio::fs::remove_file(&path).await) {
+                warn!(path = %path.display(), error = %e, "a file of a removed container could not be deleted");
             }
         }
     }

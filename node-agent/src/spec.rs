@@ -186,6 +186,11 @@ pub fn host_network(pod: &Pod) -> bool {
     of(pod).host_network.unwrap_or(false)
 }
 
+/// The group that owns the pod's volumes.
+pub fn fs_group(pod: &Pod) -> Option<u32> {
+    u32::try_from(of(pod).security_context.as_ref()?.fs_group?).ok()
+}
+
 /// Whether the API asks for the pod to go.
 pub fn is_deleting(pod: &Pod) -> bool {
     pod.metadata.deletion_timestamp.is_some()

@@ -83,7 +83,7 @@ fn sort(candidates: &mut [Candidate], signal: Signal) {
     });
 }
 
-fn bytes(amount: u64) -> Quantity {
+pub(super) fn bytes(amount: u64) -> Quantity {
     Quantity::from_bytes(i64::try_from(amount).unwrap_or(i64::MAX))
 }
 

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 use api::quantity::Quantity;
 use k8s_openapi::api::core::v1::{Pod, Volume};
 
-use super::rank::Usage;
+use super::rank::{self, Usage};
 use crate::{
     options::Options,
     spec,
@@ -55,9 +55,7 @@ pub async fn excess(options: &Options, pod: &Pod, layers: Usage) -> Option<Strin
     let paths = volumes.iter().map(|volume| volume::path(&pod_dir, volume));
     let paths = paths.chain(containers.iter().map(|c| options.log_dir_of(pod).join(&c.name)));
     let sizes = measured(paths.collect()).await;
-    let size = |at: usize| {
-        Quantity::from_bytes(i64::try_from(sizes.get(at).map_or(0, |(bytes, _)| *bytes)).unwrap_or(i64::MAX))
-    };
+    let size = |at: usize| rank::bytes(sizes.get(at).map_or(0, |(bytes, _)| *bytes));
     let mut total = Quantity::default();
     for (at, volume) in volumes.iter().enumerate() {
         total = total.plus(size(at));
@@ -71,8 +69,7 @@ pub async fn excess(options: &Options, pod: &Pod, layers: Usage) -> Option<Strin
     let mut allowed = Some(Quantity::default());
     for (at, container) in containers.iter().enumerate() {
         let layer = layers.containers.get(&container.name).map_or(0, |(_, disk)| *disk);
-        let used =
-            size(volumes.len() + at).plus(Quantity::from_bytes(i64::try_from(layer).unwrap_or(i64::MAX)));
+        let used = size(volumes.len() + at).plus(rank::bytes(layer));
         total = total.plus(used);
         let limit = spec::limit(container, STORAGE);
         allowed = allowed.and_then(|sum| Some(sum.plus(limit?)));

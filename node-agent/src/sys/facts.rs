@@ -148,15 +148,11 @@ fn cpu_nanos(stat: &str) -> u64 {
 pub fn processes() -> (u64, u64) {
     let load = line("/proc/loadavg");
     let total = load.split_whitespace().nth(3).and_then(|f| f.split('/').nth(1)?.parse().ok());
-    (total.unwrap_or(0), number("/proc/sys/kernel/pid_max"))
+    (total.unwrap_or(0), line("/proc/sys/kernel/pid_max").parse().unwrap_or(0))
 }
 
 fn line(path: &str) -> String {
     fs::read_to_string(path).unwrap_or_default().trim().to_owned()
-}
-
-fn number(path: &str) -> u64 {
-    line(path).parse().unwrap_or(0)
 }
 
 fn os_image() -> String {

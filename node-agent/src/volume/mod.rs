@@ -215,7 +215,7 @@ pub async fn set_up(
 ) -> Result<(), Failure> {
     let all = move || {
         let context = spec::of(&pod).security_context.as_ref();
-        let group = context.and_then(|c| c.fs_group).and_then(|g| u32::try_from(g).ok());
+        let group = spec::fs_group(&pod);
         let policy = context.and_then(|c| c.fs_group_change_policy.as_deref());
         let ownership =
             group.map(|group| Ownership { group, only_on_mismatch: policy == Some("OnRootMismatch") });
@@ -332,7 +332,7 @@ pub fn entries(dir: &Path) -> io::Result<Vec<PathBuf>> {
 }
 
 /// Treats the removal of a missing file as a success.
-fn ignore_missing(outcome: io::Result<()>) -> io::Result<()> {
+pub(crate) fn ignore_missing(outcome: io::Result<()>) -> io::Result<()> {
     match outcome {
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
         other => other,

@@ -151,7 +151,7 @@ impl Steps<'_> {
         }
         let layout = self.shared.csi.layout();
         let target = layout.target(spec::uid(self.pod), self.volume);
-        make_parent(&target)?;
+        target.parent().map_or(Ok(()), make_dir)?;
         let mut secrets = self.secrets(self.volume.publish_secret.as_ref(), "NodePublishSecretRef").await?;
         let mut volume_context = self.volume.attributes.clone();
         if object.is_some_and(|driver| driver.spec.pod_info_on_mount == Some(true)) {
@@ -167,7 +167,7 @@ impl Steps<'_> {
             publish_context,
             staging_target_path: staging,
             target_path: layout.told(&target),
-            volume_capability: Some(self.volume.capability(capabilities, self.group())),
+            volume_capability: Some(self.volume.capability(capabilities, spec::fs_group(self.pod))),
             readonly: self.volume.read_only,
             secrets,
             volume_context,
@@ -199,18 +199,13 @@ impl Steps<'_> {
             volume_id: self.volume.handle.clone(),
             publish_context,
             staging_target_path: layout.told(&staging),
-            volume_capability: Some(self.volume.capability(capabilities, self.group())),
+            volume_capability: Some(self.volume.capability(capabilities, spec::fs_group(self.pod))),
             secrets: self.secrets(self.volume.stage_secret.as_ref(), "NodeStageSecretRef").await?,
             volume_context: self.volume.attributes.clone(),
         };
         driver.stage(request).await?;
         self.shared.csi.staged.lock().insert(key);
         Ok(())
-    }
-
-    fn group(&self) -> Option<u32> {
-        let context = spec::of(self.pod).security_context.as_ref();
-        context.and_then(|context| context.fs_group).and_then(|group| u32::try_from(group).ok())
     }
 
     async fn secrets(
@@ -248,10 +243,6 @@ impl Steps<'_> {
         }
         Ok(Some((json!(tokens).to_string(), driver.spec.service_account_token_in_secrets == Some(true))))
     }
-}
-
-fn make_parent(path: &Path) -> Result<(), Error> {
-    path.parent().map_or(Ok(()), make_dir)
 }
 
 /// For drivers and for us only: volumes have owners of their own.
