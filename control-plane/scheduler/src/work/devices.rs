@@ -4,7 +4,6 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use client::ObjectKey;
 use k8s_openapi::api::resource::v1::ResourceClaim;
-use tokio::time::Instant;
 
 use super::Work;
 use crate::pod::Pod;
@@ -47,8 +46,8 @@ impl Work {
         if latest.is_some_and(|claim| self.cluster.devices.refresh(claim)) {
             self.devices_changed();
         }
-        let (keys, waiting) = (BTreeSet::from([key.clone()]), &self.waiting);
-        self.queue.help_some(Instant::now(), |uid| waiting.get(uid).is_some_and(|pod| uses(pod, &keys)));
+        let keys = BTreeSet::from([key.clone()]);
+        self.help(|pod| uses(pod, &keys));
     }
 
     pub(super) fn devices_changed(&mut self) {

@@ -1,8 +1,12 @@
 //! Changes of the API.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeSet, HashMap},
+    hash::Hash,
+    sync::Arc,
+};
 
-use client::{ObjectKey, informer::Cached, isolation::isolated};
+use client::{Informer, ObjectKey, informer::Cached, isolation::isolated};
 use k8s_openapi::{api::core::v1::Pod as KubePod, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 use tokio::time::Instant;
 
@@ -12,38 +16,22 @@ use crate::{bind::Placed, pod::Pod, storage::Decision};
 impl Work {
     /// Takes in everything that is there.
     pub(crate) fn read_all(&mut self) {
-        let caches = &self.caches;
-        let of = ObjectKey::of;
-        let nodes: Vec<ObjectKey> = caches.nodes.list().iter().map(|one| of(&one.metadata)).collect();
-        let namespaces: Vec<ObjectKey> =
-            caches.namespaces.list().iter().map(|one| of(&one.metadata)).collect();
-        let claims = caches.claims.list().iter().map(|one| of(&one.metadata)).collect();
-        let volumes = caches.volumes.list().iter().map(|one| of(&one.metadata)).collect();
-        let classes = caches.classes.list().iter().map(|one| of(&one.metadata)).collect();
-        let drivers = caches.drivers.list().iter().map(|one| of(&one.metadata)).collect();
-        let provisioners = caches.provisioners.list().iter().map(|one| of(&one.metadata)).collect();
-        let capacities = caches.capacities.list().iter().map(|one| of(&one.metadata)).collect();
-        let device_classes = caches.device_classes.list().iter().map(|one| of(&one.metadata)).collect();
-        let slices = caches.slices.list().iter().map(|one| of(&one.metadata)).collect();
-        let device_claims = caches.device_claims.list().iter().map(|one| of(&one.metadata)).collect();
-        let pods: Vec<ObjectKey> = caches.pods.list().iter().map(|one| of(&one.metadata)).collect();
-        nodes.iter().for_each(|key| self.node_changed(key));
-        namespaces.iter().for_each(|key| self.namespace_changed(key));
-        self.claims_changed(&claims);
-        self.volumes_changed(&volumes);
-        self.classes_changed(&classes);
-        self.drivers_changed(&drivers);
-        self.provisioners_changed(&provisioners);
-        self.capacities_changed(&capacities);
-        self.device_classes_changed(&device_classes);
+        keys_of(&self.caches.nodes).iter().for_each(|key| self.node_changed(key));
+        keys_of(&self.caches.namespaces).iter().for_each(|key| self.namespace_changed(key));
+        self.claims_changed(&keys_of(&self.caches.claims));
+        self.volumes_changed(&keys_of(&self.caches.volumes));
+        self.classes_changed(&keys_of(&self.caches.classes));
+        self.drivers_changed(&keys_of(&self.caches.drivers));
+        self.provisioners_changed(&keys_of(&self.caches.provisioners));
+        self.capacities_changed(&keys_of(&self.caches.capacities));
+        self.device_classes_changed(&keys_of(&self.caches.device_classes));
         self.taint_rules_changed();
-        self.slices_changed(&slices);
-        self.device_claims_changed(&device_claims);
+        self.slices_changed(&keys_of(&self.caches.slices));
+        self.device_claims_changed(&keys_of(&self.caches.device_claims));
         for which in 0..self.caches.workloads.len() {
-            let keys = self.caches.workloads[which].1.list().iter().map(|one| of(one.meta())).collect();
-            self.workloads_changed(which, &keys);
+            self.workloads_changed(which, &keys_of(&self.caches.workloads[which].1));
         }
-        pods.iter().for_each(|key| self.pod_changed(key));
+        keys_of(&self.caches.pods).iter().for_each(|key| self.pod_changed(key));
     }
 
     /// `which` is a position among the caches of workloads.
@@ -88,13 +76,7 @@ impl Work {
     }
 
     pub(crate) fn claims_changed(&mut self, keys: &BTreeSet<ObjectKey>) {
-        for key in keys {
-            let claims = &mut self.cluster.storage.claims;
-            match self.caches.claims.get(key) {
-                Some(claim) => drop(claims.insert(key.clone(), claim)),
-                None => drop(claims.remove(key)),
-            }
-        }
+        mirror(&self.caches.claims, keys, &mut self.cluster.storage.claims, ObjectKey::clone);
         let uses = |pod: &Pod| {
             let mut names = pod.requirements.claims.iter();
             names.any(|claim| keys.contains(&ObjectKey::new(&pod.namespace, &claim.name)))
@@ -103,57 +85,29 @@ impl Work {
     }
 
     pub(crate) fn volumes_changed(&mut self, keys: &BTreeSet<ObjectKey>) {
-        for key in keys {
-            let volumes = &mut self.cluster.storage.volumes;
-            match self.caches.volumes.get(key) {
-                Some(volume) => drop(volumes.insert(key.name.clone(), volume)),
-                None => drop(volumes.remove(&key.name)),
-            }
-        }
+        mirror(&self.caches.volumes, keys, &mut self.cluster.storage.volumes, |key| key.name.clone());
         self.storage_changed();
     }
 
     pub(crate) fn classes_changed(&mut self, keys: &BTreeSet<ObjectKey>) {
-        for key in keys {
-            let classes = &mut self.cluster.storage.classes;
-            match self.caches.classes.get(key) {
-                Some(class) => drop(classes.insert(key.name.clone(), class)),
-                None => drop(classes.remove(&key.name)),
-            }
-        }
+        mirror(&self.caches.classes, keys, &mut self.cluster.storage.classes, |key| key.name.clone());
         self.storage_changed();
     }
 
     pub(crate) fn drivers_changed(&mut self, keys: &BTreeSet<ObjectKey>) {
-        for key in keys {
-            let drivers = &mut self.cluster.storage.drivers;
-            match self.caches.drivers.get(key) {
-                Some(node) => drop(drivers.insert(key.name.clone(), node)),
-                None => drop(drivers.remove(&key.name)),
-            }
-        }
+        mirror(&self.caches.drivers, keys, &mut self.cluster.storage.drivers, |key| key.name.clone());
         self.storage_changed();
     }
 
     pub(crate) fn provisioners_changed(&mut self, keys: &BTreeSet<ObjectKey>) {
-        for key in keys {
-            let provisioners = &mut self.cluster.storage.provisioners;
-            match self.caches.provisioners.get(key) {
-                Some(driver) => drop(provisioners.insert(key.name.clone(), driver)),
-                None => drop(provisioners.remove(&key.name)),
-            }
-        }
+        mirror(&self.caches.provisioners, keys, &mut self.cluster.storage.provisioners, |key| {
+            key.name.clone()
+        });
         self.storage_changed();
     }
 
     pub(crate) fn capacities_changed(&mut self, keys: &BTreeSet<ObjectKey>) {
-        for key in keys {
-            let capacities = &mut self.cluster.storage.capacities;
-            match self.caches.capacities.get(key) {
-                Some(capacity) => drop(capacities.insert(key.clone(), capacity)),
-                None => drop(capacities.remove(key)),
-            }
-        }
+        mirror(&self.caches.capacities, keys, &mut self.cluster.storage.capacities, ObjectKey::clone);
         self.storage_changed();
     }
 
@@ -196,9 +150,7 @@ impl Work {
                 self.waits(pod);
             }
         } else {
-            self.waiting.remove(&pod.uid);
-            self.queue.remove(&pod.uid);
-            self.cluster.withdraw(&pod.uid);
+            self.stop_waiting(&pod.uid);
         }
     }
 
@@ -219,9 +171,7 @@ impl Work {
     }
 
     fn is_placed(&mut self, pod: &Arc<Pod>) {
-        self.waiting.remove(&pod.uid);
-        self.queue.remove(&pod.uid);
-        self.cluster.withdraw(&pod.uid);
+        self.stop_waiting(&pod.uid);
         if pod.finished {
             return self.release(&pod.uid);
         }
@@ -275,10 +225,33 @@ impl Work {
 
     fn forget(&mut self, uid: &str) {
         self.gangs.remove(uid);
+        self.stop_waiting(uid);
+        self.release(uid);
+    }
+
+    fn stop_waiting(&mut self, uid: &str) {
         self.waiting.remove(uid);
         self.queue.remove(uid);
         self.cluster.withdraw(uid);
-        self.release(uid);
+    }
+}
+
+fn keys_of<K: Cached>(informer: &Informer<K>) -> BTreeSet<ObjectKey> {
+    informer.list().iter().map(|object| ObjectKey::of(K::meta(object))).collect()
+}
+
+/// Copies the objects with these keys from an informer into a map, and removes those that were deleted.
+fn mirror<K: Cached, Id: Eq + Hash>(
+    from: &Informer<K>,
+    keys: &BTreeSet<ObjectKey>,
+    to: &mut HashMap<Id, Arc<K>>,
+    id: impl Fn(&ObjectKey) -> Id,
+) {
+    for key in keys {
+        match from.get(key) {
+            Some(object) => drop(to.insert(id(key), object)),
+            None => drop(to.remove(&id(key))),
+        }
     }
 }
 
