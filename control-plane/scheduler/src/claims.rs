@@ -13,20 +13,23 @@ use client::{
     refs,
     volumes::{self, BOUND_BY_CONTROLLER, SELECTED_NODE, annotation},
 };
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::{
+    core::v1::{Node, PersistentVolume, PersistentVolumeClaim},
+    resource::v1::ResourceClaim,
+};
 use serde_json::json;
 
-use crate::{bind::Placed, known::KnownPod, storage::Decision};
+use crate::{bind::Placed, known::KnownPod, pod::Pod, storage::Decision};
 
 /// How often to see whether the pod is still there. Claims are followed.
 const POD_RECHECK: Duration = Duration::from_secs(1);
 
-/// What is needed for it. Cheap to clone.
-#[derive(Clone)]
+/// Writes the claims of a pod before it is bound. The methods for ResourceClaims are in `reserve`.
 pub(crate) struct Claims {
     pub(crate) client: Client,
     pub(crate) pods: Informer<KnownPod>,
     pub(crate) claims: Informer<PersistentVolumeClaim>,
+    pub(crate) device_claims: Informer<ResourceClaim>,
     pub(crate) volumes: Informer<PersistentVolume>,
     pub(crate) nodes: Informer<Node>,
     pub(crate) timeout: Duration,
@@ -34,11 +37,15 @@ pub(crate) struct Claims {
 
 impl Claims {
     /// Returns when all claims of the pod are bound, or says why they are not.
-    pub(crate) async fn bind(self, placed: Placed) -> (Placed, Result<(), String>) {
-        let outcome = tokio::time::timeout(self.timeout, self.bind_all(&placed)).await;
+    pub(crate) async fn bind(&self, placed: &Placed) -> Result<(), String> {
+        let outcome = tokio::time::timeout(self.timeout, self.bind_all(placed)).await;
         let outcome = outcome.unwrap_or_else(|_| Err("context deadline exceeded".to_owned()));
-        let worded = |why| format!("running PreBind plugin \"VolumeBinding\": binding volumes: {why}");
-        (placed, outcome.map_err(worded))
+        outcome.map_err(|why| format!("running PreBind plugin \"VolumeBinding\": binding volumes: {why}"))
+    }
+
+    pub(crate) fn check_alive(&self, pod: &Pod) -> Result<(), &'static str> {
+        let known = self.pods.find(&pod.namespace, &pod.name);
+        known.filter(|known| known.is_alive(&pod.uid)).map(drop).ok_or("pod does not exist any more")
     }
 
     async fn bind_all(&self, placed: &Placed) -> Result<(), String> {
@@ -48,10 +55,7 @@ impl Claims {
         }
         let mut changes = self.claims.changes();
         loop {
-            let known = self.pods.find(&placed.pod.namespace, &placed.pod.name);
-            if known.is_none_or(|known| !known.is_alive(&placed.pod.uid)) {
-                return Err("pod does not exist any more".to_owned());
-            }
+            self.check_alive(&placed.pod)?;
             let mut are_bound = true;
             for ((key, decision), revision) in placed.claims.iter().zip(&written) {
                 are_bound &= self.is_bound(key, decision, *revision, &placed.node)?;

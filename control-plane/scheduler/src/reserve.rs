@@ -3,10 +3,10 @@
 //!
 //! Every write names the version of the claim that it was computed from, so it cannot undo what the controller or another scheduler did.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use api::objects::PatchType;
-use client::{Client, Error, Informer, ObjectKey, error::chain, refs};
+use client::{Error, ObjectKey, error::chain, refs};
 use k8s_openapi::api::{
     core::v1::Pod as KubePod,
     resource::v1::{AllocationResult, ResourceClaim, ResourceClaimConsumerReference},
@@ -16,22 +16,13 @@ use tracing::debug;
 
 use crate::{
     bind::Placed,
+    claims::Claims,
     devices::{Reservation, allocation},
-    known::KnownPod,
     limits::{CLAIM_RETRY, CREATED_POLL, DEVICES_RECHECK, RELEASE_TIMEOUT},
     pod::Pod,
 };
 
-/// What is needed for it. Cheap to clone.
-#[derive(Clone)]
-pub(crate) struct Reserver {
-    pub(crate) client: Client,
-    pub(crate) pods: Informer<KnownPod>,
-    pub(crate) claims: Informer<ResourceClaim>,
-    pub(crate) timeout: Duration,
-}
-
-impl Reserver {
+impl Claims {
     /// Returns when the pod may use all its devices, or says why it may not. Then it has left its claims again, if that was possible.
     pub(crate) async fn reserve(&self, placed: &mut Placed) -> Result<(), String> {
         let Placed { pod, devices, .. } = placed;
@@ -51,7 +42,7 @@ impl Reserver {
         for reservation in reservations.iter_mut() {
             // A write without an answer may have happened. Its devices must stay assumed until that is known, so it is not given up.
             loop {
-                match self.write(pod, reservation).await {
+                match self.write_reservation(pod, reservation).await {
                     Ok(outcome) => break outcome?,
                     Err(error) if error.is_conflict() => tokio::task::yield_now().await,
                     Err(error) if error.status().is_some_and(|status| status.code >= 429) => {
@@ -64,12 +55,9 @@ impl Reserver {
         if self.are_ready(reservations)? {
             return Ok(());
         }
-        let mut changes = self.claims.changes();
+        let mut changes = self.device_claims.changes();
         while !self.are_ready(reservations)? {
-            let known = self.pods.find(&pod.namespace, &pod.name);
-            if known.is_none_or(|known| !known.is_alive(&pod.uid)) {
-                return Err("pod does not exist any more".to_owned());
-            }
+            self.check_alive(pod)?;
             tokio::select! {
                 _ = changes.next_batch() => {}
                 () = tokio::time::sleep(DEVICES_RECHECK) => {}
@@ -79,7 +67,11 @@ impl Reserver {
     }
 
     /// One try. The inner error says why the reservation has become impossible.
-    async fn write(&self, pod: &Pod, reservation: &mut Reservation) -> Result<Result<(), String>, Error> {
+    async fn write_reservation(
+        &self,
+        pod: &Pod,
+        reservation: &mut Reservation,
+    ) -> Result<Result<(), String>, Error> {
         if let Some(extended) = reservation.extended.as_ref().filter(|_| reservation.uid.is_empty()) {
             let Some(uid) = self.create(pod, &extended.claim).await? else {
                 return Ok(Err(format!("claim {} belongs to another pod", reservation.key)));
@@ -146,7 +138,7 @@ impl Reserver {
             Err(error) if error.is_already_exists() => self.client.get(&key.namespace, &key.name).await?,
             created => created?,
         };
-        while self.claims.revision() < refs::revision(&claim.metadata) {
+        while self.device_claims.revision() < refs::revision(&claim.metadata) {
             tokio::time::sleep(CREATED_POLL).await;
         }
         Ok(refs::is_controlled_by(&claim.metadata, &pod.uid).then(|| refs::uid(&claim).to_owned()))
@@ -156,7 +148,7 @@ impl Reserver {
     fn are_ready(&self, reservations: &[Reservation]) -> Result<bool, String> {
         let mut are_ready = true;
         for Reservation { key, latest, .. } in reservations {
-            let newest = self.claims.get(key).into_iter().chain(latest.clone());
+            let newest = self.device_claims.get(key).into_iter().chain(latest.clone());
             let newest = newest.max_by_key(|claim| refs::revision(&claim.metadata));
             let Some(claim) = newest.filter(|claim| allocation::of(claim).is_some()) else {
                 return Err(format!("claim {key} got deallocated elsewhere in the meantime"));

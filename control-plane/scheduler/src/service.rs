@@ -15,7 +15,6 @@ use crate::{
     extender::{Consultation, Extender},
     profile::Profile,
     registry::Registry,
-    reserve::Reserver,
     work::Work,
 };
 
@@ -143,13 +142,11 @@ impl Plugin for Scheduling {
             work.queue.tick(Instant::now());
             while bindings.len() < work.options.batches_max {
                 let round = work.place_some(work.options.batch_pods_max.saturating_sub(unbound.len()));
-                claiming.extend(
-                    round.claiming.into_iter().map(|placed| prepare(work.claims(), work.reserver(), placed)),
-                );
+                claiming.extend(round.claiming.into_iter().map(|placed| prepare(work.claims(), placed)));
                 consultations.extend(round.consultation.map(Consultation::run));
                 for (pod, key) in round.releases {
-                    let reserver = work.reserver();
-                    releases.push(async move { (reserver.release(&pod, &key).await, key) });
+                    let writer = work.claims();
+                    releases.push(async move { (writer.release(&pod, &key).await, key) });
                 }
                 evictions.extend(round.evictions.into_iter().map(|one| evict::evict(client.clone(), one)));
                 unbound.extend(round.placed);
@@ -200,14 +197,13 @@ impl Plugin for Scheduling {
 
 /// Plugins first, so that their refusal leaves nothing written. Then volumes: they may take minutes, and devices that are
 /// written to a claim are kept even if the scheduler is replaced.
-async fn prepare(claims: Claims, reserver: Reserver, mut placed: Placed) -> (Placed, Result<(), String>) {
-    if let Err(why) = placed.reserved.pre_bind(&claims.client).await {
-        return (placed, Err(why));
+async fn prepare(claims: Claims, mut placed: Placed) -> (Placed, Result<(), String>) {
+    let mut outcome = placed.reserved.pre_bind(&claims.client).await;
+    if outcome.is_ok() && !placed.claims.is_empty() {
+        outcome = claims.bind(&placed).await;
     }
-    let (mut placed, mut outcome) =
-        if placed.claims.is_empty() { (placed, Ok(())) } else { claims.bind(placed).await };
     if outcome.is_ok() {
-        outcome = reserver.reserve(&mut placed).await;
+        outcome = claims.reserve(&mut placed).await;
     }
     (placed, outcome)
 }

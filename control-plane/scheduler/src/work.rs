@@ -33,7 +33,6 @@ use crate::{
     profile::Profile,
     queue::Queue,
     report::Reporter,
-    reserve::Reserver,
 };
 
 /// The state of the loop.
@@ -129,18 +128,9 @@ impl Work {
             client: self.client.clone(),
             pods: self.caches.pods.clone(),
             claims: self.caches.claims.clone(),
+            device_claims: self.caches.device_claims.clone(),
             volumes: self.caches.volumes.clone(),
             nodes: self.caches.nodes.clone(),
-            timeout: self.options.claims_timeout,
-        }
-    }
-
-    /// What is needed to write ResourceClaims.
-    pub(crate) fn reserver(&self) -> Reserver {
-        Reserver {
-            client: self.client.clone(),
-            pods: self.caches.pods.clone(),
-            claims: self.caches.device_claims.clone(),
             timeout: self.options.claims_timeout,
         }
     }

@@ -179,6 +179,7 @@ async fn bind_claim(api: &Api, name: &str, decision: Decision) -> Result<(), Str
         client: api.client.clone(),
         pods: caches.pods,
         claims: caches.claims,
+        device_claims: caches.device_claims,
         volumes: caches.volumes,
         nodes: caches.nodes,
         timeout: Duration::from_secs(60),
@@ -193,7 +194,7 @@ async fn bind_claim(api: &Api, name: &str, decision: Decision) -> Result<(), Str
         reserved: Default::default(),
         binder: crate::bind::BoundBy::Plugin(super::extension_points::default_binder(&pod)),
     };
-    claims.bind(placed).await.1
+    claims.bind(&placed).await
 }
 
 #[tokio::test(start_paused = true)]
