@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use api::quantity::Quantity;
 use k8s_openapi::{
-    api::core::v1::{Container, ContainerStatus, Pod},
+    api::core::v1::{Container, Pod},
     apimachinery::pkg::api::resource::Quantity as Written,
 };
 
@@ -56,13 +56,9 @@ impl Resources {
     fn of_container(pod: &Pod, container: &Container) -> Self {
         let asked = Self::read(container.resources.as_ref().and_then(|r| r.requests.as_ref()));
         let status = pod.status.as_ref();
-        let of = |list: Option<&Vec<ContainerStatus>>| {
-            list?.iter().find(|row| row.name == container.name).cloned()
-        };
-        let row = status.and_then(|status| {
-            of(status.container_statuses.as_ref()).or_else(|| of(status.init_container_statuses.as_ref()))
-        });
-        let Some((row, held)) = row.and_then(|row| Some((row.clone(), row.resources?))) else { return asked };
+        let lists = status.into_iter().flat_map(|it| [&it.container_statuses, &it.init_container_statuses]);
+        let row = lists.flatten().flatten().find(|row| row.name == container.name);
+        let Some((row, Some(held))) = row.map(|row| (row, &row.resources)) else { return asked };
         let refused = status.iter().flat_map(|status| status.conditions.iter().flatten()).any(|condition| {
             condition.type_ == "PodResizePending" && condition.reason.as_deref() == Some("Infeasible")
         });
@@ -144,23 +140,12 @@ impl Resources {
 
     /// Adds another amount.
     pub fn add(&mut self, other: &Self) {
-        self.cpu_m = self.cpu_m.saturating_add(other.cpu_m);
-        self.memory = self.memory.saturating_add(other.memory);
-        self.ephemeral_storage = self.ephemeral_storage.saturating_add(other.ephemeral_storage);
-        for (name, amount) in &other.extended {
-            let slot = self.extended.entry(name.clone()).or_default();
-            *slot = slot.saturating_add(*amount);
-        }
+        self.combine(other, i64::saturating_add);
     }
 
     /// Takes another amount away.
     pub fn subtract(&mut self, other: &Self) {
-        self.cpu_m -= other.cpu_m;
-        self.memory -= other.memory;
-        self.ephemeral_storage -= other.ephemeral_storage;
-        for (name, amount) in &other.extended {
-            *self.extended.entry(name.clone()).or_default() -= amount;
-        }
+        self.combine(other, |own, other| own - other);
         self.extended.retain(|_, amount| *amount != 0);
     }
 
@@ -173,12 +158,16 @@ impl Resources {
     }
 
     fn raise(&mut self, floor: &Self) {
-        self.cpu_m = self.cpu_m.max(floor.cpu_m);
-        self.memory = self.memory.max(floor.memory);
-        self.ephemeral_storage = self.ephemeral_storage.max(floor.ephemeral_storage);
-        for (name, amount) in &floor.extended {
+        self.combine(floor, i64::max);
+    }
+
+    fn combine(&mut self, other: &Self, operation: impl Fn(i64, i64) -> i64) {
+        self.cpu_m = operation(self.cpu_m, other.cpu_m);
+        self.memory = operation(self.memory, other.memory);
+        self.ephemeral_storage = operation(self.ephemeral_storage, other.ephemeral_storage);
+        for (name, amount) in &other.extended {
             let slot = self.extended.entry(name.clone()).or_default();
-            *slot = (*slot).max(*amount);
+            *slot = operation(*slot, *amount);
         }
     }
 }
