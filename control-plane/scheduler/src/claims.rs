@@ -19,7 +19,12 @@ use k8s_openapi::api::{
 };
 use serde_json::json;
 
-use crate::{bind::Placed, known::KnownPod, pod::Pod, storage::Decision};
+use crate::{
+    bind::Placed,
+    known::KnownPod,
+    pod::Pod,
+    storage::{Decision, volume_name},
+};
 
 /// How often to see whether the pod is still there. Claims are followed.
 const POD_RECHECK: Duration = Duration::from_secs(1);
@@ -75,12 +80,7 @@ impl Claims {
     async fn write(&self, key: &ObjectKey, decision: &Decision) -> Result<u64, Error> {
         let stale = |why: &str| Error::internal("bind", key.to_string(), why);
         let claim = self.claims.get(key).ok_or_else(|| stale("it is gone"))?;
-        if claim
-            .spec
-            .as_ref()
-            .and_then(|spec| spec.volume_name.as_deref())
-            .is_some_and(|name| !name.is_empty())
-        {
+        if !volume_name(&claim).is_empty() {
             return Ok(refs::revision(&claim.metadata));
         }
         match decision {
@@ -144,7 +144,7 @@ impl Claims {
 
     /// Whether the node reaches the volume of a claim: that may be another one than was decided.
     fn is_reached(&self, claim: &PersistentVolumeClaim, node: &str) -> Result<bool, String> {
-        let name = claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref()).unwrap_or("");
+        let name = volume_name(claim);
         // The cache of volumes may be behind that of claims.
         let Some(volume) = self.volumes.find("", name) else { return Ok(false) };
         let found =

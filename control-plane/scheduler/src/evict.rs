@@ -52,7 +52,7 @@ pub(crate) async fn evict(client: Client, eviction: Eviction) -> Evicted {
 }
 
 async fn delete(client: &Client, victim: &Pod, scheduler: &str) -> Result<(), Error> {
-    let now = k8s_openapi::jiff::Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
+    let now = client::clock::time();
     let condition = json!({
         "type": "DisruptionTarget", "status": "True", "reason": PREEMPTED, "lastTransitionTime": now,
         "message": format!("{scheduler}: preempting to accommodate a higher priority pod"),

@@ -60,3 +60,8 @@ impl Storage {
         }
     }
 }
+
+/// The volume that a claim names, or the empty string.
+pub(crate) fn volume_name(claim: &PersistentVolumeClaim) -> &str {
+    claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref()).unwrap_or("")
+}

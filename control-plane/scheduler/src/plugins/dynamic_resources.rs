@@ -95,27 +95,6 @@ impl<'a> DynamicResources<'a> {
         })
     }
 
-    /// The raw score of one of so many `nodes`, or why it does not fit. An error ends the cycle.
-    pub(crate) fn judge(
-        &mut self,
-        node: &Node,
-        nodes: usize,
-    ) -> Result<Result<Option<i64>, Reason>, Obstacle> {
-        let extended = ExtendedClaim::of(self.pod, node);
-        if extended.is_none() && self.pod.has_extended_claim {
-            return Ok(Err(Reason::unresolvable("resourceclaim not available on the node")));
-        }
-        match extended {
-            None => self.judge_claims(node, nodes),
-            Some(extended) => {
-                let mut with_it = self.with(&extended)?;
-                let judged = with_it.judge_claims(node, nodes);
-                (self.budget, self.stranded) = (with_it.budget, with_it.stranded);
-                judged
-            }
-        }
-    }
-
     /// These claims and that of the extended resources, which an earlier attempt may have created. The budget moves there.
     fn with<'b>(&mut self, extended: &'b ExtendedClaim) -> Result<DynamicResources<'b>, Obstacle>
     where
@@ -190,8 +169,20 @@ impl<'a> DynamicResources<'a> {
 }
 
 impl LastFilter for DynamicResources<'_> {
+    /// The raw score of one of so many `nodes`, or why it does not fit. An error ends the cycle.
     fn filter(&mut self, node: &Node, nodes: usize) -> Result<Result<Option<i64>, Reason>, Obstacle> {
-        self.judge(node, nodes)
+        match ExtendedClaim::of(self.pod, node) {
+            None if self.pod.has_extended_claim => {
+                Ok(Err(Reason::unresolvable("resourceclaim not available on the node")))
+            }
+            None => self.judge_claims(node, nodes),
+            Some(extended) => {
+                let mut with_it = self.with(&extended)?;
+                let judged = with_it.judge_claims(node, nodes);
+                (self.budget, self.stranded) = (with_it.budget, with_it.stranded);
+                judged
+            }
+        }
     }
 
     fn stranded_claim(&mut self) -> Option<ObjectKey> {

@@ -1,9 +1,10 @@
 //! NodeAffinity: node selectors and node affinity.
 
+use client::nodes;
 use k8s_openapi::api::core::v1::NodeAffinity as Written;
 
 use super::{Local, Normalize, Reason};
-use crate::{cluster::Node, pod::Requirements, selectors::term_matches};
+use crate::{cluster::Node, pod::Requirements};
 
 /// Name, as in kube-scheduler's configuration.
 pub const NAME: &str = "NodeAffinity";
@@ -24,7 +25,7 @@ pub fn matches(pod: &Requirements, node: &Node) -> bool {
 fn satisfies(affinity: Option<&Written>, node: &Node) -> bool {
     let required =
         affinity.and_then(|affinity| affinity.required_during_scheduling_ignored_during_execution.as_ref());
-    required.is_none_or(|any| any.node_selector_terms.iter().any(|term| term_matches(term, node)))
+    required.is_none_or(|any| nodes::selects(any, &node.name, &node.labels))
 }
 
 impl Local for NodeAffinity {
@@ -44,7 +45,8 @@ impl Local for NodeAffinity {
         let both = pod.affinity.node_affinity.iter().chain(&self.added);
         let preferred =
             both.flat_map(|one| one.preferred_during_scheduling_ignored_during_execution.iter().flatten());
-        let matching = preferred.filter(|term| term_matches(&term.preference, node));
+        let matching =
+            preferred.filter(|term| nodes::term_matches(&term.preference, &node.name, &node.labels));
         Some(matching.map(|term| i64::from(term.weight)).sum())
     }
 

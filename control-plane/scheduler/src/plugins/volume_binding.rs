@@ -21,7 +21,7 @@ use crate::{
     cluster::{Cluster, Node},
     framework::{ClaimReservations, View},
     pod::{Pod, Requirements},
-    storage::{Decision, Storage},
+    storage::{Decision, Storage, volume_name},
 };
 
 const DELAYED: &str = "WaitForFirstConsumer";
@@ -68,10 +68,6 @@ pub(super) fn reserve(pod: &Pod, view: &View<'_>, claims: &mut ClaimReservations
     let Ok(volumes) = plugin.decide(view.node()) else { return false };
     claims.volumes.extend(volumes);
     true
-}
-
-fn volume_name(claim: &PersistentVolumeClaim) -> &str {
-    claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref()).unwrap_or("")
 }
 
 /// The class of a claim that waits for its first consumer.

@@ -8,7 +8,7 @@ use super::{Prepared, Reason};
 use crate::{
     cluster::{Cluster, Node},
     pod::Requirements,
-    storage::Storage,
+    storage::{Storage, volume_name},
 };
 
 /// A driver, and what identifies the volume to it.
@@ -22,8 +22,7 @@ fn of_pod(pod: &Requirements, storage: &Storage) -> HashSet<Volume> {
     let volume = |claim: &crate::pod::Claim| {
         let key = ObjectKey::new(&pod.namespace, &claim.name);
         let claim = storage.claims.get(&key)?;
-        let name = claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref()).unwrap_or("");
-        if let Some(volume) = storage.volumes.get(name) {
+        if let Some(volume) = storage.volumes.get(volume_name(claim)) {
             let source = volume.spec.as_ref()?.csi.as_ref()?;
             return Some((source.driver.clone(), source.volume_handle.clone()));
         }
