@@ -14,11 +14,12 @@ mod service;
 mod spread;
 mod volumes;
 
+use k8s_openapi::api::core::v1::Node;
 use serde_json::{Value, json};
 
 use crate::{cluster::Cluster, cycle::Scheduler, pod::Pod};
 
-fn node(name: &str, extra: Value) -> k8s_openapi::api::core::v1::Node {
+fn node(name: &str, extra: Value) -> Node {
     let mut node = json!({
         "metadata": {"name": name, "labels": {"kubernetes.io/hostname": name}},
         "spec": {},
@@ -52,7 +53,7 @@ fn merge(into: &mut Value, from: &Value) {
     }
 }
 
-fn cluster(nodes: Vec<k8s_openapi::api::core::v1::Node>) -> Cluster {
+fn cluster(nodes: Vec<Node>) -> Cluster {
     let mut cluster = Cluster::default();
     for node in &nodes {
         cluster.put_node(node);
@@ -67,12 +68,7 @@ fn choose(scheduler: &mut Scheduler, cluster: &mut Cluster, pod: &Pod) -> Result
     Ok(name)
 }
 
-fn check(
-    nodes: Vec<k8s_openapi::api::core::v1::Node>,
-    placed: &[(Pod, &str)],
-    incoming: &Pod,
-    expect: Result<&str, &str>,
-) {
+fn check(nodes: Vec<Node>, placed: &[(Pod, &str)], incoming: &Pod, expect: Result<&str, &str>) {
     let mut cluster = cluster(nodes);
     for (pod, node) in placed {
         cluster.place(pod, node);

@@ -89,7 +89,7 @@ async fn a_pod_waits_for_its_device_to_be_attached_and_goes_elsewhere_if_that_fa
         })
         .await;
         tokio::time::sleep(std::time::Duration::from_secs(30)).await;
-        assert_eq!(api.client.get::<Pod>("ns", "p").await.unwrap().spec.unwrap().node_name, None);
+        assert_eq!(api.get_pod("p").await.spec.unwrap().node_name, None);
         let condition = json!({"type": condition, "status": "True", "reason": "Said", "message": "", "lastTransitionTime": "2026-01-01T00:00:00Z"});
         write_status(&api, "c", json!({"devices": [{"driver": "gpu.io", "pool": pool, "device": "d", "conditions": [condition]}]})).await;
     };

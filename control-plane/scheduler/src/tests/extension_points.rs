@@ -1,12 +1,12 @@
 //! The extension points of the built-in plugins, used by another through the public interface. The one node has room for one CPU.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use api::Status;
 use client::{Client, ObjectKey};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use parking_lot::Mutex;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::service::Api;
 use crate::{
@@ -119,37 +119,20 @@ async fn start_as(name: &'static str) -> (Api, Arc<Recorder>) {
     (Api::start_with(options).await, recorder)
 }
 
-/// Creates pods that the scheduler sees at the same moment.
-async fn together(api: &Api, names: &[&str], cpu: &str) {
-    let spec = json!({"containers": [{"name": "c", "resources": {"requests": {"cpu": cpu}}}]});
-    let pod = |name: &&str| -> Value { json!({"metadata": {"name": name, "namespace": "ns"}, "spec": spec}) };
-    let pods: Vec<Pod> = names.iter().map(|name| serde_json::from_value(pod(name)).unwrap()).collect();
-    api.client.create_many(&pods).await.unwrap();
-}
-
-/// The pods that have a node once the scheduler has had time for all that it would do.
-async fn bound(api: &Api) -> Vec<String> {
-    tokio::time::sleep(Duration::from_secs(30)).await;
-    let pods = api.client.list::<Pod>("ns", "").await.unwrap().into_iter();
-    pods.filter(|pod| pod.spec.as_ref().unwrap().node_name.is_some())
-        .map(|pod| pod.metadata.name.unwrap())
-        .collect()
-}
-
 #[tokio::test(start_paused = true)]
 async fn queue_sort_says_who_gets_the_last_place() {
     let (api, _) = start().await;
-    together(&api, &["a", "urgent", "z"], "1").await;
-    assert_eq!(bound(&api).await, ["urgent"]);
+    api.together(&["a", "urgent", "z"], "1").await;
+    assert_eq!(api.all_bound().await, ["urgent"]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_pod_is_held_back_before_and_after_the_filters() {
     let (api, _) = start().await;
-    together(&api, &["blocked", "picky", "plain", "unready"], "1m").await;
+    api.together(&["blocked", "picky", "plain", "unready"], "1m").await;
     api.event("FailedScheduling", "0/1 nodes are available: not today.").await;
     api.event("FailedScheduling", "1 node(s) were not good enough").await;
-    assert_eq!(bound(&api).await, ["plain"]);
+    assert_eq!(api.all_bound().await, ["plain"]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -170,7 +153,7 @@ async fn a_replacement_of_volume_binding_decides_what_a_claim_gets() {
     api.create::<PersistentVolumeClaim>(json!({"metadata": {"name": "data", "namespace": "ns"}, "spec": {}}))
         .await;
     api.pod("db", json!({"volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]})).await;
-    assert_eq!(bound(&api).await, [""; 0]);
+    assert_eq!(api.all_bound().await, [""; 0]);
     let claim = api.client.get::<PersistentVolumeClaim>("ns", "data").await.unwrap();
     assert_eq!(claim.metadata.annotations.unwrap()["volume.kubernetes.io/selected-node"], "n");
 }
@@ -178,19 +161,19 @@ async fn a_replacement_of_volume_binding_decides_what_a_claim_gets() {
 #[tokio::test(start_paused = true)]
 async fn permit_makes_a_gang() {
     let (api, _) = start().await;
-    together(&api, &["panics-in-permit", "twin-a"], "1m").await;
+    api.together(&["panics-in-permit", "twin-a"], "1m").await;
     api.event("FailedScheduling", "a scheduler plugin panicked").await;
-    assert_eq!(bound(&api).await, [""; 0]);
-    together(&api, &["twin-b"], "1m").await;
-    assert_eq!(bound(&api).await, ["twin-a", "twin-b"]);
+    assert_eq!(api.all_bound().await, [""; 0]);
+    api.together(&["twin-b"], "1m").await;
+    assert_eq!(api.all_bound().await, ["twin-a", "twin-b"]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_binder_gets_its_pods_in_one_batch() {
     let (api, recorder) = start().await;
-    together(&api, &["own-a", "other", "own-b"], "1m").await;
-    assert_eq!(bound(&api).await, ["other", "own-a", "own-b"]);
+    api.together(&["own-a", "other", "own-b"], "1m").await;
+    assert_eq!(api.all_bound().await, ["other", "own-a", "own-b"]);
     assert_eq!(*recorder.0.lock(), ["own-a own-b"]);
-    together(&api, &["own-panics"], "1m").await;
+    api.together(&["own-panics"], "1m").await;
     api.event("FailedScheduling", "the Bind plugin panicked").await;
 }

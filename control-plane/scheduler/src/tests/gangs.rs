@@ -18,15 +18,6 @@ async fn member(api: &Api, name: &str, labels: &Value) {
     api.create::<Pod>(json!({"metadata": {"name": name, "namespace": "ns", "labels": labels}, "spec": {"containers": containers}})).await;
 }
 
-/// The pods that have a node once the scheduler has had time for all that it would do.
-async fn bound(api: &Api) -> Vec<String> {
-    tokio::time::sleep(Duration::from_secs(60)).await;
-    let pods = api.client.list::<Pod>("ns", "").await.unwrap().into_iter();
-    pods.filter(|pod| pod.spec.as_ref().unwrap().node_name.is_some())
-        .map(|pod| pod.metadata.name.unwrap())
-        .collect()
-}
-
 #[tokio::test(start_paused = true)]
 async fn gangs_get_their_nodes_whole_or_not_at_all() {
     let api = Api::start().await;
@@ -34,19 +25,19 @@ async fn gangs_get_their_nodes_whole_or_not_at_all() {
         member(&api, name, &gang(group, 3)).await;
     }
     api.event("FailedScheduling", "pod group ns/a has fewer than its minMember of 3 pods").await;
-    assert_eq!(bound(&api).await, [""; 0]);
+    assert_eq!(api.all_bound().await, [""; 0]);
     member(&api, "a3", &gang("a", 3)).await;
-    assert_eq!(bound(&api).await, ["a1", "a2", "a3"]);
+    assert_eq!(api.all_bound().await, ["a1", "a2", "a3"]);
     member(&api, "b3", &gang("b", 3)).await;
     api.event("FailedScheduling", "of 3 pods together: 0/1 nodes are available: 1 Insufficient cpu.").await;
     // The place that the second gang tried is free again, and a gang that runs may grow by one.
     member(&api, "a4", &gang("a", 3)).await;
-    assert_eq!(bound(&api).await, ["a1", "a2", "a3", "a4"]);
+    assert_eq!(api.all_bound().await, ["a1", "a2", "a3", "a4"]);
     let now = client::typed::Deletion { grace_seconds: Some(0), ..Default::default() };
     for name in ["a1", "a2", "a3"] {
         api.client.delete::<Pod>("ns", name, &now).await.unwrap();
     }
-    assert_eq!(bound(&api).await, ["a4", "b1", "b2", "b3"]);
+    assert_eq!(api.all_bound().await, ["a4", "b1", "b2", "b3"]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -56,8 +47,8 @@ async fn a_gang_that_is_complete_within_a_moment_is_bound_at_once_and_never_repo
         member(&api, name, &gang("a", 3)).await;
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
-    assert!(api.client.get::<Pod>("ns", "a1").await.unwrap().spec.unwrap().node_name.is_some());
-    assert_eq!(bound(&api).await, ["a1", "a2", "a3"]);
+    assert!(api.get_pod("a1").await.spec.unwrap().node_name.is_some());
+    assert_eq!(api.all_bound().await, ["a1", "a2", "a3"]);
     let events = api.client.list::<Event>("ns", "").await.unwrap();
     assert_eq!(
         events.iter().map(|event| event.reason.as_deref()).collect::<Vec<_>>(),
@@ -83,5 +74,5 @@ async fn a_pod_group_says_how_many_are_enough() {
     let group = json!({"metadata": {"name": "g", "namespace": "ns"}, "spec": {"minMember": 2}});
     let target = Target::new(PodGroup::resource(), "ns", "g");
     api.client.objects().create(&target, group.to_string().into(), &Default::default()).await.unwrap();
-    assert_eq!(bound(&api).await.len(), 4);
+    assert_eq!(api.all_bound().await.len(), 4);
 }

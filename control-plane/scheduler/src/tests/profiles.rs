@@ -117,7 +117,7 @@ async fn pods_wait_for_their_gates_and_for_a_profile_of_their_name() {
     api.pod("packed", json!({"schedulerName": "kontiki-bin-packing"})).await;
     assert_eq!(api.bound("packed").await, "n");
     for name in ["foreign", "gated"] {
-        assert_eq!(api.client.get::<Pod>("ns", name).await.unwrap().spec.unwrap().node_name, None);
+        assert_eq!(api.get_pod(name).await.spec.unwrap().node_name, None);
     }
     api.client.merge::<Pod>("ns", "gated", &json!({"spec": {"schedulingGates": null}})).await.unwrap();
     assert_eq!(api.bound("gated").await, "n");

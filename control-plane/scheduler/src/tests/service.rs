@@ -47,6 +47,19 @@ impl Api {
         self.create(json!({"metadata": {"name": name, "namespace": "ns"}, "spec": all})).await
     }
 
+    /// Creates pods that the scheduler sees at the same moment.
+    pub(super) async fn together(&self, names: &[&str], cpu: &str) {
+        let spec = json!({"containers": [{"name": "c", "resources": {"requests": {"cpu": cpu}}}]});
+        let pod =
+            |name: &&str| -> Value { json!({"metadata": {"name": name, "namespace": "ns"}, "spec": spec}) };
+        let pods: Vec<Pod> = names.iter().map(|name| serde_json::from_value(pod(name)).unwrap()).collect();
+        self.client.create_many(&pods).await.unwrap();
+    }
+
+    pub(super) async fn get_pod(&self, name: &str) -> Pod {
+        self.client.get("ns", name).await.unwrap()
+    }
+
     pub(super) async fn wait<T>(&self, what: &str, mut check: impl AsyncFnMut(&Self) -> Option<T>) -> T {
         let found = self.objects.wait_for(async |_| check(self).await);
         let found = tokio::time::timeout(Duration::from_secs(1_200), found).await;
@@ -54,8 +67,16 @@ impl Api {
     }
 
     pub(super) async fn bound(&self, name: &str) -> String {
-        self.wait("a node", async |api| api.client.get::<Pod>("ns", name).await.unwrap().spec?.node_name)
-            .await
+        self.wait("a node", async |api| api.get_pod(name).await.spec?.node_name).await
+    }
+
+    /// The pods that have a node once the scheduler has had time for all that it would do.
+    pub(super) async fn all_bound(&self) -> Vec<String> {
+        tokio::time::sleep(Duration::from_secs(60)).await;
+        let pods = self.client.list::<Pod>("ns", "").await.unwrap().into_iter();
+        pods.filter(|pod| pod.spec.as_ref().unwrap().node_name.is_some())
+            .map(|pod| pod.metadata.name.unwrap())
+            .collect()
     }
 
     pub(super) async fn event(&self, reason: &str, part: &str) {
@@ -80,7 +101,7 @@ async fn a_pod_of_lower_priority_makes_room() {
     let high = api.pod("high", json!({"priority": 10})).await;
     let low = api
         .wait("the victim to end", async |api| {
-            let low = api.client.get::<Pod>("ns", "low").await.unwrap();
+            let low = api.get_pod("low").await;
             low.metadata.deletion_timestamp.is_some().then_some(low)
         })
         .await;
@@ -90,13 +111,7 @@ async fn a_pod_of_lower_priority_makes_room() {
     let uid = high.metadata.uid.unwrap();
     api.event("Preempted", &format!("Preempted by pod {uid} on node n")).await;
     api.wait("the nomination", async |api| {
-        api.client
-            .get::<Pod>("ns", "high")
-            .await
-            .unwrap()
-            .status?
-            .nominated_node_name
-            .filter(|name| name == "n")
+        api.get_pod("high").await.status?.nominated_node_name.filter(|name| name == "n")
     })
     .await;
     // As its node does when it has ended.
@@ -133,7 +148,7 @@ async fn a_pod_is_bound_after_its_claim() {
     api.client.merge::<PersistentVolumeClaim>("ns", "data", &refused).await.unwrap();
     api.event("FailedScheduling", "provisioning failed for PVC \"data\"").await;
     assert_eq!(api.wait("the node again", selected).await, "n");
-    assert_eq!(api.client.get::<Pod>("ns", "db").await.unwrap().spec.unwrap().node_name, None);
+    assert_eq!(api.get_pod("db").await.spec.unwrap().node_name, None);
     api.create::<PersistentVolume>(json!({"metadata": {"name": "v"}, "spec": {}})).await;
     let bound = json!({"metadata": {"annotations": {"pv.kubernetes.io/bind-completed": "yes"}}, "spec": {"volumeName": "v"}});
     api.client.merge::<PersistentVolumeClaim>("ns", "data", &bound).await.unwrap();
@@ -157,10 +172,8 @@ async fn what_a_resized_pod_gives_back_helps_others_at_once() {
 #[tokio::test(start_paused = true)]
 async fn each_of_many_pods_is_told_at_once_why_it_waits() {
     let api = Api::start().await;
-    let spec = json!({"containers": [{"name": "c", "resources": {"requests": {"cpu": "2"}}}]});
-    let pod = |at: usize| json!({"metadata": {"name": format!("p{at}"), "namespace": "ns"}, "spec": spec});
-    let pods: Vec<Pod> = (0..200).map(|at| serde_json::from_value(pod(at)).unwrap()).collect();
-    api.client.create_many(&pods).await.unwrap();
+    let names: Vec<String> = (0..200).map(|at| format!("p{at}")).collect();
+    api.together(&names.iter().map(String::as_str).collect::<Vec<_>>(), "2").await;
     tokio::time::sleep(Duration::from_secs(60)).await;
     let pods = api.client.list::<Pod>("ns", "").await.unwrap();
     assert_eq!(pods.into_iter().filter_map(|pod| pod.status?.conditions).count(), 200);
