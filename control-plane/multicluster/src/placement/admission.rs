@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{RESERVED_PREFIXES, kinds::VERSION, limits};
+use super::{RESERVED_PREFIXES, kinds, limits};
 use crate::names::GROUP;
 
 /// A Placement creates objects in members, shows their content there, and changes how many replicas the hub runs.
@@ -16,7 +16,7 @@ pub(super) fn policies() -> Vec<Value> {
         let name = format!("{verb}.placements.{GROUP}");
         let rights = (0..limits::SELECTORS_MAX).map(|index| validation(verb, index));
         let validations: Vec<Value> = [not_reserved()].into_iter().chain(rights).collect();
-        let rule = json!({"apiGroups": [GROUP], "apiVersions": [VERSION], "resources": ["placements"],
+        let rule = json!({"apiGroups": [GROUP], "apiVersions": [kinds::placements().version], "resources": ["placements"],
             "operations": ["CREATE", "UPDATE"]});
         let changed = json!({"name": "spec-changes", "expression": "oldObject == null || object.spec != oldObject.spec"});
         [

@@ -13,7 +13,7 @@ use client::{
     driver::{After, Reconcile},
     error::chain,
     events::{EventType, Recorder},
-    informer::{Change, PartialObject, Selection},
+    informer::{Change, PartialObject},
     placement::{LOCAL_REPLICAS, PLACED_BY},
     prometheus_client::metrics::{counter::Counter, gauge::Gauge},
     refs,
@@ -51,8 +51,8 @@ pub(super) fn start(context: &Context, hub: Hub) {
         api: Access(context.client.clone()),
         hub,
         recorder: context.recorder("placement-controller"),
-        placements: context.informers.custom(&kinds::placements(), Selection::default()),
-        works: context.informers.custom(&kinds::works(), Selection::default()),
+        placements: context.informers.get(),
+        works: context.informers.get(),
         deployments: context.informers.partial(&kinds::deployments()),
         triggers: Triggers::new(&context.informers, ""),
         queue: Queue::default(),
@@ -416,14 +416,7 @@ impl Controller {
     }
 
     fn event(&self, placement: &Placement, kind: EventType, reason: &str, message: String) {
-        let about = ObjectReference {
-            api_version: Some(kinds::placements().api_version()),
-            kind: Some("Placement".to_owned()),
-            namespace: placement.metadata.namespace.clone(),
-            name: placement.metadata.name.clone(),
-            uid: placement.metadata.uid.clone(),
-            ..ObjectReference::default()
-        };
+        let about = ObjectReference { resource_version: None, ..refs::object_reference(placement) };
         self.recorder.event(&about, kind, reason, message);
     }
 }

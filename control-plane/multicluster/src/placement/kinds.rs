@@ -3,21 +3,18 @@
 use std::collections::BTreeMap;
 
 use api::GroupVersionResource;
-use client::informer::Cached;
+use client::typed::resource_of;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, LabelSelector, ObjectMeta, Time};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::names::GROUP;
-
-/// The version of both kinds.
-pub(super) const VERSION: &str = "v1alpha1";
+use crate::kind::kind;
 
 /// Replicas by the name of the cluster.
 pub(super) type Shares = BTreeMap<String, i32>;
 
 /// Which objects of a namespace go to which clusters.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Placement {
     pub(super) metadata: ObjectMeta,
     pub(super) spec: Spec,
@@ -25,7 +22,9 @@ pub(super) struct Placement {
     pub(super) status: Status,
 }
 
-#[derive(Clone, Debug, Default, Deserialize)]
+kind!(Placement, "multicluster.kontiki.io", "v1alpha1", "placements", NamespaceResourceScope);
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Spec {
     pub(super) objects: Vec<ObjectSelector>,
@@ -44,7 +43,7 @@ pub(super) struct Resource {
     pub(super) resource: String,
 }
 
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct ObjectSelector {
     #[serde(flatten)]
     pub(super) of: Resource,
@@ -52,20 +51,20 @@ pub(super) struct ObjectSelector {
     pub(super) selector: Option<LabelSelector>,
 }
 
-#[derive(Clone, Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct ClusterSelector {
     pub(super) names: Option<Vec<String>>,
     pub(super) selector: Option<LabelSelector>,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Strategy {
     #[default]
     Copy,
     Divide,
 }
 
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Override {
     pub(super) cluster: String,
     pub(super) resource: String,
@@ -74,7 +73,7 @@ pub(super) struct Override {
 }
 
 /// The schema has the defaults.
-#[derive(Clone, Copy, Debug, Deserialize)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Failover {
     pub(super) after_seconds: i64,
@@ -121,7 +120,7 @@ pub(super) struct WorkloadStatus {
 }
 
 /// What one Placement asks of one member.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Work {
     pub(super) metadata: ObjectMeta,
     pub(super) spec: WorkSpec,
@@ -129,6 +128,8 @@ pub(super) struct Work {
     #[serde(default)]
     pub(super) status: Value,
 }
+
+kind!(Work, "multicluster.kontiki.io", "v1alpha1", "works", NamespaceResourceScope);
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
@@ -148,11 +149,11 @@ pub(super) struct Manifest {
 }
 
 pub(super) fn placements() -> GroupVersionResource {
-    GroupVersionResource::new(GROUP, VERSION, "placements")
+    resource_of::<Placement>()
 }
 
 pub(super) fn works() -> GroupVersionResource {
-    GroupVersionResource::new(GROUP, VERSION, "works")
+    resource_of::<Work>()
 }
 
 pub(super) fn deployments() -> GroupVersionResource {
@@ -212,25 +213,5 @@ impl ObjectSelector {
                 .selector
                 .as_ref()
                 .is_none_or(|labels| client::labels::matches(labels, meta.labels.as_ref()))
-    }
-}
-
-impl Cached for Placement {
-    fn meta(&self) -> &ObjectMeta {
-        &self.metadata
-    }
-
-    fn meta_mut(&mut self) -> &mut ObjectMeta {
-        &mut self.metadata
-    }
-}
-
-impl Cached for Work {
-    fn meta(&self) -> &ObjectMeta {
-        &self.metadata
-    }
-
-    fn meta_mut(&mut self) -> &mut ObjectMeta {
-        &mut self.metadata
     }
 }

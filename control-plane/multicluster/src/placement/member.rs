@@ -67,7 +67,7 @@ pub(super) async fn start(context: Context, member: Member) {
     let controller = Controller {
         api: Access(context.client.clone().managed_by(MANAGER)),
         hub: Access(member.hub.clone()),
-        works: member.hub_informers.custom(&kinds::works(), own),
+        works: member.hub_informers.select(own),
         member,
         triggers: Triggers::new(&context.informers, PLACED),
         queue: Queue::default(),
