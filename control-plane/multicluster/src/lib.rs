@@ -52,6 +52,10 @@ async fn delete<K: client::Object>(
     namespace: &str,
     name: &str,
 ) -> Result<(), client::Error> {
-    let deleted = client.delete::<K>(namespace, name, &client::typed::Deletion::default()).await;
-    deleted.or_else(|error| if error.is_not_found() { Ok(()) } else { Err(error) })
+    ignore_not_found(client.delete::<K>(namespace, name, &client::typed::Deletion::default()).await)
+}
+
+/// Turns `NotFound` into an empty result: the object is gone, or its CRD is not installed.
+fn ignore_not_found<T: Default>(outcome: Result<T, client::Error>) -> Result<T, client::Error> {
+    outcome.or_else(|error| if error.is_not_found() { Ok(T::default()) } else { Err(error) })
 }

@@ -21,10 +21,7 @@ kind!(ClusterNetwork, "multicluster.kontiki.io", "v1alpha1", "clusternetworks", 
 
 /// Each WireGuard endpoint of these members, with the name of its member.
 pub(super) async fn addresses(client: &Client, members: &[Cluster]) -> Result<Vec<(String, IpAddr)>, Error> {
-    let networks = match client.list::<ClusterNetwork>("", "").await {
-        Err(error) if error.is_not_found() => Vec::new(),
-        listed => listed?,
-    };
+    let networks = crate::ignore_not_found(client.list::<ClusterNetwork>("", "").await)?;
     let mut all = Vec::new();
     for network in &networks {
         let writer = member_of(refs::namespace(network));

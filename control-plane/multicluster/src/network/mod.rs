@@ -18,7 +18,7 @@ use client::{
     driver::{After, Reconcile},
     informer::Selection,
     remote_nodes::{self, RemoteNode},
-    typed::{Deletion, resource_of},
+    typed::resource_of,
 };
 use k8s_openapi::{
     api::core::v1::{ConfigMap, Node},
@@ -107,11 +107,7 @@ impl Part for Network {
     }
 
     async fn leave(&self, client: &Client) -> Result<(), PluginError> {
-        let deletion = Deletion::default();
-        match client.delete::<ConfigMap>(remote_nodes::NAMESPACE, remote_nodes::NAME, &deletion).await {
-            Err(error) if !error.is_not_found() => Err(error.into()),
-            _ => Ok(()),
-        }
+        Ok(crate::delete::<ConfigMap>(client, remote_nodes::NAMESPACE, remote_nodes::NAME).await?)
     }
 }
 

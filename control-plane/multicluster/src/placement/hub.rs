@@ -103,10 +103,7 @@ pub(super) async fn release_all(api: &Access) -> Result<(), Error> {
             release(api, &ObjectKey::of(&deployment.metadata)).await?;
         }
     }
-    let placements = match api.list::<Placement>(&kinds::placements(), "", "").await {
-        Err(error) if error.is_not_found() => Vec::new(),
-        listed => listed?,
-    };
+    let placements = crate::ignore_not_found(api.list::<Placement>(&kinds::placements(), "", "").await)?;
     for mut placement in placements {
         set_finalizer(api, &mut placement, false).await?;
     }

@@ -104,15 +104,11 @@ async fn delete_imported<K: Object>(client: &Client) -> Result<(), client::Error
 
 /// A cluster can leave before its CRDs were installed.
 async fn list<K: Object>(client: &Client, labels: &str) -> Result<Vec<K>, client::Error> {
-    client
-        .list("", labels)
-        .await
-        .or_else(|error| if error.is_not_found() { Ok(Vec::new()) } else { Err(error) })
+    crate::ignore_not_found(client.list("", labels).await)
 }
 
 /// Deletes the object that was seen, unless it is gone.
 async fn delete<K: Object>(client: &Client, object: &K) -> Result<(), client::Error> {
     let deletion = Deletion::of_uid(refs::uid(object));
-    let deleted = client.delete::<K>(refs::namespace(object), refs::name(object), &deletion).await;
-    deleted.or_else(|error| if error.is_not_found() { Ok(()) } else { Err(error) })
+    crate::ignore_not_found(client.delete::<K>(refs::namespace(object), refs::name(object), &deletion).await)
 }
