@@ -60,7 +60,7 @@ impl Cluster {
 /// It reads the local ClusterProfiles, so it needs no hub. A cluster disappears from it only when the hub says that it is no member.
 #[derive(Clone)]
 pub struct Clusters {
-    profiles: Informer<ClusterProfile>,
+    pub(crate) profiles: Informer<ClusterProfile>,
 }
 
 impl Clusters {

@@ -34,6 +34,8 @@ pub mod services;
 
 use std::sync::Arc;
 
+use client::{Client, Error, Object, informer::Selection};
+
 pub use self::{
     clusters::{Cluster, Clusters},
     part::{Hub, HubResource, Member, Part},
@@ -47,15 +49,16 @@ pub fn parts() -> Vec<Arc<dyn Part>> {
 }
 
 /// Deletes an object. That it is gone already is success.
-async fn delete<K: client::Object>(
-    client: &client::Client,
-    namespace: &str,
-    name: &str,
-) -> Result<(), client::Error> {
+async fn delete<K: Object>(client: &Client, namespace: &str, name: &str) -> Result<(), Error> {
     ignore_not_found(client.delete::<K>(namespace, name, &client::typed::Deletion::default()).await)
 }
 
 /// Turns `NotFound` into an empty result: the object is gone, or its CRD is not installed.
-fn ignore_not_found<T: Default>(outcome: Result<T, client::Error>) -> Result<T, client::Error> {
+fn ignore_not_found<T: Default>(outcome: Result<T, Error>) -> Result<T, Error> {
     outcome.or_else(|error| if error.is_not_found() { Ok(T::default()) } else { Err(error) })
+}
+
+/// Selects one object for an informer.
+fn by_name(namespace: &str, name: &str) -> Selection {
+    Selection { namespace: namespace.to_owned(), ..Selection::of_fields(&format!("metadata.name={name}")) }
 }

@@ -7,7 +7,7 @@ use async_recursion::async_recursion as boxed;
 use async_trait::async_trait;
 use client::{
     Client, Context, Error, Informer, Informers, Leadership, Object, Plugin, PluginError, Rights,
-    error::chain, grpc::Remote, informer::Selection, refs,
+    error::chain, grpc::Remote, refs,
 };
 use futures::future::BoxFuture;
 use k8s_openapi::api::{
@@ -50,9 +50,8 @@ pub trait Server: Send + Sync + 'static {
 #[boxed]
 pub async fn run(server: Arc<dyn Server>, parts: Vec<Arc<dyn Part>>, shutdown: CancellationToken) {
     let objects = server.connect("system:apiserver", &["system:masters".to_owned()]);
-    let by_name = Selection::of_fields(&format!("metadata.name={}", membership::NAME));
     let informers = Informers::new(objects.clone(), shutdown.clone());
-    let secret = informers.select(Selection { namespace: membership::NAMESPACE.to_owned(), ..by_name });
+    let secret = informers.select(crate::by_name(membership::NAMESPACE, membership::NAME));
     let runtime = Runtime { server, parts, administrator: Client::new(objects), secret };
     let mut changes = runtime.secret.changes();
     while !shutdown.is_cancelled() {

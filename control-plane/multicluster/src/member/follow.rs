@@ -6,7 +6,6 @@ use async_trait::async_trait;
 use client::{
     Client, Context, Error, Informer, Queue,
     driver::{After, Reconcile},
-    informer::Selection,
 };
 use k8s_openapi::api::core::v1::ConfigMap;
 
@@ -27,9 +26,7 @@ struct Controller {
 pub(super) fn start(context: &Context, member: &Member, server: Arc<dyn Server>) {
     let queue = Queue::<()>::default();
     let watch = |(namespace, name): (&str, &str)| {
-        let by_name = Selection::of_fields(&format!("metadata.name={name}"));
-        let informer: Informer<ConfigMap> =
-            member.hub_informers.select(Selection { namespace: namespace.to_owned(), ..by_name });
+        let informer: Informer<ConfigMap> = member.hub_informers.select(crate::by_name(namespace, name));
         let queue = queue.clone();
         informer.on_change(move |_| queue.add(()));
         informer

@@ -1,6 +1,6 @@
 //! Renews the member's Lease at the hub. The hub looks only at whether the time changes, so clocks may differ.
 
-use client::{Client, Context, Informer, clock, error::chain, informer::Selection};
+use client::{Client, Context, clock, error::chain};
 use k8s_openapi::api::coordination::v1::Lease;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep_until, timeout};
@@ -14,8 +14,7 @@ use crate::{
 
 /// `claims` become the annotations of the Lease.
 pub(super) fn start(context: &Context, member: Member, claims: Value) {
-    let local: Informer<ClusterProfile> =
-        context.informers.select(Selection { namespace: NAMESPACE.to_owned(), ..Selection::default() });
+    let local = member.clusters.profiles.clone();
     let client = context.client.clone();
     context.spawn(async move {
         let mut renewed = Instant::now();

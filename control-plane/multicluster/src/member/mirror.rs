@@ -4,7 +4,6 @@ use async_trait::async_trait;
 use client::{
     Client, Context, Error, Informer, Queue,
     driver::{After, Reconcile},
-    informer::Selection,
     refs,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -26,12 +25,11 @@ struct Controller {
 }
 
 pub(super) fn start(context: &Context, member: &Member) {
-    let selection = Selection { namespace: NAMESPACE.to_owned(), ..Selection::default() };
     let controller = Controller {
         client: context.client.clone(),
         name: member.name.clone(),
-        local: context.informers.select(selection.clone()),
-        at_hub: member.hub_informers.select(selection),
+        local: member.clusters.profiles.clone(),
+        at_hub: crate::Clusters::new(&member.hub_informers).profiles,
     };
     let queue = Queue::<Task>::default();
     let (of_hub, of_local, name) = (queue.clone(), queue.clone(), member.name.clone());

@@ -16,7 +16,6 @@ use async_trait::async_trait;
 use client::{
     Client, Context, Error, Informer, PluginError, Queue, Rights,
     driver::{After, Reconcile},
-    informer::Selection,
     remote_nodes::{self, RemoteNode},
     typed::resource_of,
 };
@@ -76,13 +75,10 @@ impl Part for Network {
     }
 
     async fn run_member(&self, context: Context, member: Member) -> Result<(), PluginError> {
-        let by_name = Selection::of_fields(&format!("metadata.name={}", remote_nodes::NAME));
         let controller = Controller {
             client: context.client.clone(),
             nodes: context.informers.get(),
-            mirror: context
-                .informers
-                .select(Selection { namespace: remote_nodes::NAMESPACE.into(), ..by_name }),
+            mirror: context.informers.select(crate::by_name(remote_nodes::NAMESPACE, remote_nodes::NAME)),
             networks: member.hub_informers.get(),
             member,
         };
