@@ -140,8 +140,7 @@ fn cut(text: &str) -> String {
     if text.len() <= limits::VALUE_BYTES_MAX {
         return text.to_owned();
     }
-    let end = (0..=limits::VALUE_BYTES_MAX).rev().find(|at| text.is_char_boundary(*at)).unwrap_or(0);
-    format!("{}…", &text[..end])
+    format!("{}…", &text[..text.floor_char_boundary(limits::VALUE_BYTES_MAX)])
 }
 
 #[cfg(test)]

@@ -66,12 +66,16 @@ pub fn resource(group: &str, plural: &str) -> GroupResource {
     GroupResource { group: group.to_owned(), resource: plural.to_owned() }
 }
 
+pub fn is_core(resource: &GroupResource, plural: &str) -> bool {
+    resource.group.is_empty() && resource.resource == plural
+}
+
 pub fn is_secrets(resource: &GroupResource) -> bool {
-    resource.group.is_empty() && resource.resource == "secrets"
+    is_core(resource, "secrets")
 }
 
 pub fn is_namespaces(resource: &GroupResource) -> bool {
-    resource.group.is_empty() && resource.resource == "namespaces"
+    is_core(resource, "namespaces")
 }
 
 pub fn moment(query: &Query, key: &str) -> Result<Option<Moment>, Status> {

@@ -12,14 +12,14 @@ use tokio::time::Instant;
 use super::{
     content::{self, Rebinding},
     is_container, is_definitions,
-    load::{Gap, find},
+    load::{Gap, find, get},
     plan::{Key, Task},
 };
 use crate::{
     fields::{self, View},
     limits,
     rights::Rights,
-    selection::{self, is_namespaces},
+    selection::{self, is_core, is_namespaces},
     wire::{Fields, Object, Step, Verb},
 };
 
@@ -78,8 +78,7 @@ impl<'a> Writer<'a> {
             if let Err(refusal) = self.may_read(key).await {
                 // Not even the name is the caller's to see.
                 if verb != Verb::Skip && refused.insert(key.resource.clone()) {
-                    let kind =
-                        Key { resource: key.resource.clone(), namespace: String::new(), name: String::new() };
+                    let kind = Key::new(key.resource.clone(), "", "");
                     steps.push(failed(&kind, &item.row, refusal.message));
                 }
                 continue;
@@ -184,9 +183,10 @@ impl<'a> Writer<'a> {
     /// Decides about the volume of a claim. Answers the volume if the caller has to free it for the claim.
     async fn prepare_claim(&mut self, key: &Key, object: &mut Value) -> Result<Option<Value>, Status> {
         let Some(name) = content::volume(&key.resource, object).map(str::to_owned) else { return Ok(None) };
-        let volume = self.get(GroupVersionResource::new("", "v1", "persistentvolumes"), "", &name).await?;
-        let namespace =
-            self.get(GroupVersionResource::new("", "v1", "namespaces"), "", &key.namespace).await?;
+        let core =
+            |plural: &str, name: &str| Target::new(GroupVersionResource::new("", "v1", plural), "", name);
+        let volume = get(self.access.registry(), core("persistentvolumes", &name)).await?;
+        let namespace = get(self.access.registry(), core("namespaces", &key.namespace)).await?;
         let rebinding = content::rebinding(object, volume.as_ref(), namespace.as_ref());
         if rebinding == Rebinding::Impossible {
             content::forget_volume(object);
@@ -233,7 +233,7 @@ impl<'a> Writer<'a> {
             let Some(row) = row.filter(|row| row.location.is_some()) else { continue };
             let namespace = if row.namespaced { key.namespace.as_str() } else { "" };
             let name = reference["name"].as_str().unwrap_or_default().to_owned();
-            let owner = self.get(row.gvr(), namespace, &name).await?;
+            let owner = get(self.access.registry(), Target::new(row.gvr(), namespace, &name)).await?;
             let Some(owner) = owner.filter(|owner| !meta::is_terminating(owner)) else { continue };
             let resource = row.group_resource();
             if reference["uid"] == meta::uid(&owner)
@@ -330,8 +330,7 @@ impl<'a> Writer<'a> {
         loop {
             let refusal = match self.access.json(self.caller, method.clone(), &uri, Some(&object)).await {
                 Err(refusal)
-                    if key.resource == selection::resource("", "services")
-                        && attempts < limits::WRITE_ATTEMPTS_MAX =>
+                    if is_core(&key.resource, "services") && attempts < limits::WRITE_ATTEMPTS_MAX =>
                 {
                     refusal
                 }
@@ -340,19 +339,6 @@ impl<'a> Writer<'a> {
             let note = content::give_up_address(&mut object, &refusal).ok_or(refusal)?;
             self.notes.push(note);
             attempts += 1;
-        }
-    }
-
-    async fn get(
-        &self,
-        resource: GroupVersionResource,
-        namespace: &str,
-        name: &str,
-    ) -> Result<Option<Value>, Status> {
-        match self.access.registry().get(&Target::new(resource, namespace, name), "").await {
-            Ok(json) => serde_json::from_slice(&json).map(Some).map_err(Status::internal),
-            Err(status) if status.is(Reason::NotFound) => Ok(None),
-            Err(status) => Err(status),
         }
     }
 }

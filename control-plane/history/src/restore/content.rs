@@ -3,6 +3,8 @@
 use api::{GroupResource, Status, meta};
 use serde_json::{Value, json};
 
+use crate::selection::is_core;
+
 /// What the server and controllers keep in every object.
 const ASSIGNED: [&[&str]; 10] = [
     &["status"],
@@ -57,10 +59,6 @@ pub fn owner_uids(object: &Value) -> impl Iterator<Item = &str> {
 /// The reference to the owner that manages an object.
 pub fn controller(object: &Value) -> Option<&Value> {
     owners(object).find(|owner| owner["controller"] == true)
-}
-
-fn is_core(resource: &GroupResource, plural: &str) -> bool {
-    resource.group.is_empty() && resource.resource == plural
 }
 
 pub fn is_claims(resource: &GroupResource) -> bool {

@@ -103,11 +103,7 @@ impl<'a> Loader<'a> {
             }
             Err(status) if status.is(Reason::RequestEntityTooLarge) => return Err(status),
             Err(status) => {
-                let key = Key {
-                    resource: row.group_resource(),
-                    namespace: namespace.to_owned(),
-                    name: String::new(),
-                };
+                let key = Key::new(row.group_resource(), namespace, "");
                 self.gaps.push(Gap { key, row: row.clone(), why: status.message });
                 return Ok(());
             }
@@ -177,11 +173,7 @@ impl<'a> Loader<'a> {
         keep: fn(&Resource, &Value) -> bool,
     ) -> Result<(BTreeMap<Key, Value>, Vec<Gap>), Status> {
         let scope = Scope { resource: row.gvr(), namespace: namespace.to_owned() };
-        let key = |namespace: &str, name: &str| Key {
-            resource: row.group_resource(),
-            namespace: namespace.to_owned(),
-            name: name.to_owned(),
-        };
+        let key = |namespace: &str, name: &str| Key::new(row.group_resource(), namespace, name);
         let mut options = ListOptions { limit: limits::LIST_PAGE, ..ListOptions::default() };
         let (mut objects, mut gaps) = (BTreeMap::new(), Vec::new());
         loop {
@@ -230,7 +222,11 @@ fn stored_rows(catalog: &Catalog) -> Vec<Arc<Resource>> {
 }
 
 pub async fn find(registry: &Registry, row: &Resource, key: &Key) -> Result<Option<Value>, Status> {
-    match registry.get(&Target::new(row.gvr(), &key.namespace, &key.name), "").await {
+    get(registry, Target::new(row.gvr(), &key.namespace, &key.name)).await
+}
+
+pub async fn get(registry: &Registry, target: Target) -> Result<Option<Value>, Status> {
+    match registry.get(&target, "").await {
         Ok(json) => serde_json::from_slice(&json).map(Some).map_err(Status::internal),
         Err(status) if status.is(Reason::NotFound) => Ok(None),
         Err(status) => Err(status),

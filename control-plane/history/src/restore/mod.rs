@@ -43,9 +43,7 @@ pub async fn run(access: &Access, call: &Call, mode: Mode) -> Result<Report, Sta
     let is_namespace = resource.is_none();
     let root = match resource {
         Some(resource) if !name.is_empty() => Key { resource, namespace, name },
-        None if !namespace.is_empty() => {
-            Key { resource: selection::resource("", "namespaces"), namespace: String::new(), name: namespace }
-        }
+        None if !namespace.is_empty() => Key::new(selection::resource("", "namespaces"), "", &namespace),
         _ => return Err(Status::bad_request("name one object, or one namespace")),
     };
     let mut rights = Rights::new(access, &call.caller);

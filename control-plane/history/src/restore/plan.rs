@@ -45,6 +45,12 @@ pub struct Key {
     pub name: String,
 }
 
+impl Key {
+    pub fn new(resource: GroupResource, namespace: &str, name: &str) -> Self {
+        Self { resource, namespace: namespace.to_owned(), name: name.to_owned() }
+    }
+}
+
 impl fmt::Display for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {:?}", self.resource, self.name)?;
