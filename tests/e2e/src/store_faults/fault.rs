@@ -18,7 +18,7 @@ use crate::store_faults::{full, membership, power, scarcity};
 use harness::store_load::workload::Record;
 
 /// A class of faults.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Fault {
     /// kill -9 of the leader.
     KillLeader,
@@ -121,60 +121,6 @@ pub enum Fault {
     /// The list of tables of a follower's state is lost while the follower runs.
     RemoveManifestOfFollower,
 }
-
-/// All of them.
-pub const ALL: &[Fault] = &[
-    Fault::KillLeader,
-    Fault::KillFollower,
-    Fault::KillMajority,
-    Fault::KillAll,
-    Fault::LosePower,
-    Fault::RollingRestart,
-    Fault::PauseLeaderShortly,
-    Fault::PauseLeader,
-    Fault::PauseLeaderLong,
-    Fault::CutLeader,
-    Fault::CutFollower,
-    Fault::MuteLeader,
-    Fault::DeafenLeader,
-    Fault::FlapLeader,
-    Fault::SlowDisk,
-    Fault::FailingDisk,
-    Fault::FailingDiskOnce,
-    Fault::VerySlowDisk,
-    Fault::HangingFollower,
-    Fault::HangingLeader,
-    Fault::JumpingClock,
-    Fault::FullFollower,
-    Fault::FullLeader,
-    Fault::FullDisks,
-    Fault::DelayedLeader,
-    Fault::DelayedLinks,
-    Fault::LossyLeader,
-    Fault::LossyLinks,
-    Fault::NarrowLeader,
-    Fault::FewFiles,
-    Fault::LittleMemory,
-    Fault::CpuQuota,
-    Fault::MemoryQuota,
-    Fault::ReplaceFollower,
-    Fault::ReplaceLeader,
-    Fault::MoveFollower,
-    Fault::GrowAndShrink,
-    Fault::FlipLogOfFollower,
-    Fault::FlipLogOfLeader,
-    Fault::FlipLogOfStopped,
-    Fault::TruncateLogOfStopped,
-    Fault::RemoveLogOfStopped,
-    Fault::MendLogOfStopped,
-    Fault::FlipTableOfFollower,
-    Fault::FlipTableOfLeader,
-    Fault::TruncateTableOfStopped,
-    Fault::RemoveTableOfStopped,
-    Fault::RemoveManifestOfStopped,
-    Fault::RemoveCurrentOfStopped,
-    Fault::RemoveManifestOfFollower,
-];
 
 /// How long a cut or a disturbance lasts: longer than an election.
 const LASTING: Duration = Duration::from_secs(3);

@@ -2,7 +2,7 @@
 
 use crate::store_faults::contender::Guards;
 use crate::store_faults::coverage::Coverage;
-use crate::store_faults::fault::{self, Fault};
+use crate::store_faults::fault::Fault;
 use crate::store_faults::{bank, cluster, locks, run};
 use anyhow::Context;
 use clap::{Parser, ValueEnum};
@@ -72,7 +72,8 @@ pub async fn run(arguments: &Arguments) -> anyhow::Result<()> {
             false
         }
     };
-    let faults: Vec<Fault> = fault::ALL.iter().copied().filter(wanted).filter(possible).collect();
+    let faults: Vec<Fault> =
+        Fault::value_variants().iter().copied().filter(wanted).filter(possible).collect();
     let mut chance = StdRng::seed_from_u64(arguments.seed);
     let (mut failed, mut invalid, mut seen) = (0, 0, Coverage::default());
     for number in 1..=arguments.runs {

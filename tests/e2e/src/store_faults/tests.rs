@@ -1,5 +1,6 @@
 //! Each class of fault once.
 
+use clap::ValueEnum as _;
 use harness::store_load::workload::Reads;
 
 use crate::store_faults::{
@@ -148,7 +149,7 @@ macro_rules! faults {
         #[test]
         fn every_class_is_tried() {
             let tried = [$(Fault::$fault),*];
-            assert!(crate::store_faults::fault::ALL.iter().all(|fault| tried.contains(fault)));
+            assert!(Fault::value_variants().iter().all(|fault| tried.contains(fault)));
         }
     };
 }
