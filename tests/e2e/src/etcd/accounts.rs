@@ -13,7 +13,8 @@ use proto::etcd::etcdserverpb::{
 use rand::Rng;
 use rand::seq::IndexedRandom;
 
-use crate::etcd::calls::{Call, Source, successor};
+use crate::etcd::answers::Call;
+use crate::etcd::calls::{Source, successor};
 
 /// Seats of logins.
 pub const SEATS: usize = 5;

@@ -2,44 +2,32 @@
 //! which leases are listed, and how long exactly a lease still has.
 
 use proto::etcd::etcdserverpb::{
-    AuthDisableResponse, AuthEnableResponse, AuthRoleAddResponse, AuthRoleDeleteResponse,
-    AuthRoleGetResponse, AuthRoleGrantPermissionResponse, AuthRoleListResponse,
-    AuthRoleRevokePermissionResponse, AuthUserAddResponse, AuthUserChangePasswordResponse,
-    AuthUserDeleteResponse, AuthUserGetResponse, AuthUserGrantRoleResponse, AuthUserListResponse,
-    AuthUserRevokeRoleResponse, AuthenticateRequest, CompactionResponse, DeleteRangeResponse,
-    LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesResponse,
-    LeaseRevokeResponse, LeaseTimeToLiveResponse, PutResponse, RangeResponse, ResponseHeader, TxnResponse,
-    auth_client::AuthClient, kv_client::KvClient, lease_client::LeaseClient,
+    self as pb, AuthenticateRequest, LeaseKeepAliveRequest, ResponseHeader, auth_client::AuthClient,
+    kv_client::KvClient, lease_client::LeaseClient,
 };
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Code, Request, Status};
 
-use crate::etcd::calls::Call;
-
-trait Answered {
-    fn header(&mut self) -> &mut Option<ResponseHeader>;
-
-    fn common(mut self) -> Self
-    where
-        Self: Sized,
-    {
-        if let Some(header) = self.header() {
-            *header = ResponseHeader { revision: header.revision, ..Default::default() };
+/// Declares the unary calls. `KeepAlive` is the only call on a stream.
+macro_rules! calls {
+    ($($name:ident: $client:ident.$method:ident($request:ident) -> $response:ident,)*) => {
+        /// One call.
+        #[derive(Clone, Debug)]
+        #[expect(missing_docs, reason = "named as in the API")]
+        pub enum Call {
+            $($name(pb::$request),)*
+            KeepAlive(i64),
         }
-        self
-    }
-}
 
-macro_rules! answers {
-    ($($name:ident: $response:ident)*) => {
         /// What a server answered.
         #[derive(Clone, Debug, PartialEq)]
         #[expect(missing_docs, reason = "named as the calls")]
         pub enum Answer {
-            $($name($response),)*
+            $($name(pb::$response),)*
+            KeepAlive(pb::LeaseKeepAliveResponse),
             Refused(Code, String),
         }
 
@@ -48,46 +36,78 @@ macro_rules! answers {
             pub fn revision(&self) -> Option<i64> {
                 let header = match self {
                     $(Self::$name(answer) => &answer.header,)*
+                    Self::KeepAlive(answer) => &answer.header,
                     Self::Refused(..) => return None,
                 };
                 header.as_ref().map(|header| header.revision)
             }
+
+            fn header_mut(&mut self) -> Option<&mut ResponseHeader> {
+                match self {
+                    $(Self::$name(answer) => answer.header.as_mut(),)*
+                    Self::KeepAlive(answer) => answer.header.as_mut(),
+                    Self::Refused(..) => None,
+                }
+            }
         }
 
-        $(impl Answered for $response {
-            fn header(&mut self) -> &mut Option<ResponseHeader> {
-                &mut self.header
+        impl Asker {
+            async fn answer(&mut self, call: Call) -> Result<Answer, Status> {
+                Ok(match call {
+                    $(Call::$name(request) => Answer::$name(self.$client.$method(request).await?.into_inner()),)*
+                    Call::KeepAlive(id) => {
+                        let one = tokio_stream::once(LeaseKeepAliveRequest { id });
+                        let answer = self.lease.lease_keep_alive(one).await?.into_inner().message().await?;
+                        Answer::KeepAlive(answer.ok_or_else(|| Status::cancelled("the stream ended"))?)
+                    }
+                })
             }
-        })*
+        }
     };
 }
 
-answers! {
-    Range: RangeResponse
-    Put: PutResponse
-    Delete: DeleteRangeResponse
-    Txn: TxnResponse
-    Compact: CompactionResponse
-    Grant: LeaseGrantResponse
-    Revoke: LeaseRevokeResponse
-    TimeToLive: LeaseTimeToLiveResponse
-    Leases: LeaseLeasesResponse
-    KeepAlive: LeaseKeepAliveResponse
-    AuthEnable: AuthEnableResponse
-    AuthDisable: AuthDisableResponse
-    UserAdd: AuthUserAddResponse
-    UserGet: AuthUserGetResponse
-    UserList: AuthUserListResponse
-    UserDelete: AuthUserDeleteResponse
-    UserChangePassword: AuthUserChangePasswordResponse
-    UserGrantRole: AuthUserGrantRoleResponse
-    UserRevokeRole: AuthUserRevokeRoleResponse
-    RoleAdd: AuthRoleAddResponse
-    RoleGet: AuthRoleGetResponse
-    RoleList: AuthRoleListResponse
-    RoleDelete: AuthRoleDeleteResponse
-    RoleGrantPermission: AuthRoleGrantPermissionResponse
-    RoleRevokePermission: AuthRoleRevokePermissionResponse
+calls! {
+    Range: kv.range(RangeRequest) -> RangeResponse,
+    Put: kv.put(PutRequest) -> PutResponse,
+    Delete: kv.delete_range(DeleteRangeRequest) -> DeleteRangeResponse,
+    Txn: kv.txn(TxnRequest) -> TxnResponse,
+    Compact: kv.compact(CompactionRequest) -> CompactionResponse,
+    Grant: lease.lease_grant(LeaseGrantRequest) -> LeaseGrantResponse,
+    Revoke: lease.lease_revoke(LeaseRevokeRequest) -> LeaseRevokeResponse,
+    TimeToLive: lease.lease_time_to_live(LeaseTimeToLiveRequest) -> LeaseTimeToLiveResponse,
+    Leases: lease.lease_leases(LeaseLeasesRequest) -> LeaseLeasesResponse,
+    AuthEnable: auth.auth_enable(AuthEnableRequest) -> AuthEnableResponse,
+    AuthDisable: auth.auth_disable(AuthDisableRequest) -> AuthDisableResponse,
+    UserAdd: auth.user_add(AuthUserAddRequest) -> AuthUserAddResponse,
+    UserGet: auth.user_get(AuthUserGetRequest) -> AuthUserGetResponse,
+    UserList: auth.user_list(AuthUserListRequest) -> AuthUserListResponse,
+    UserDelete: auth.user_delete(AuthUserDeleteRequest) -> AuthUserDeleteResponse,
+    UserChangePassword: auth.user_change_password(AuthUserChangePasswordRequest) -> AuthUserChangePasswordResponse,
+    UserGrantRole: auth.user_grant_role(AuthUserGrantRoleRequest) -> AuthUserGrantRoleResponse,
+    UserRevokeRole: auth.user_revoke_role(AuthUserRevokeRoleRequest) -> AuthUserRevokeRoleResponse,
+    RoleAdd: auth.role_add(AuthRoleAddRequest) -> AuthRoleAddResponse,
+    RoleGet: auth.role_get(AuthRoleGetRequest) -> AuthRoleGetResponse,
+    RoleList: auth.role_list(AuthRoleListRequest) -> AuthRoleListResponse,
+    RoleDelete: auth.role_delete(AuthRoleDeleteRequest) -> AuthRoleDeleteResponse,
+    RoleGrantPermission: auth.role_grant_permission(AuthRoleGrantPermissionRequest) -> AuthRoleGrantPermissionResponse,
+    RoleRevokePermission: auth.role_revoke_permission(AuthRoleRevokePermissionRequest) -> AuthRoleRevokePermissionResponse,
+}
+
+impl Answer {
+    /// Removes the details that differ between any two servers.
+    fn normalized(mut self) -> Self {
+        if let Some(header) = self.header_mut() {
+            *header = ResponseHeader { revision: header.revision, ..Default::default() };
+        }
+        if let Self::TimeToLive(answer) = &mut self {
+            answer.ttl = answer.ttl.min(1);
+            answer.keys.sort_unstable();
+        }
+        if let Self::Leases(answer) = &mut self {
+            answer.leases.sort_unstable_by_key(|lease| lease.id);
+        }
+        self
+    }
 }
 
 /// Says with every request who asks.
@@ -142,66 +162,8 @@ impl Asker {
     /// Makes a call.
     pub async fn ask(&mut self, call: Call) -> Answer {
         match self.answer(call).await {
-            Ok(answer) => answer,
+            Ok(answer) => answer.normalized(),
             Err(status) => Answer::Refused(status.code(), status.message().to_owned()),
         }
     }
-
-    async fn answer(&mut self, call: Call) -> Result<Answer, Status> {
-        let Self { kv, lease, auth } = self;
-        Ok(match call {
-            Call::Range(request) => Answer::Range(common(kv.range(request).await?)),
-            Call::Put(request) => Answer::Put(common(kv.put(request).await?)),
-            Call::Delete(request) => Answer::Delete(common(kv.delete_range(request).await?)),
-            Call::Txn(request) => Answer::Txn(common(kv.txn(request).await?)),
-            Call::Compact(request) => Answer::Compact(common(kv.compact(request).await?)),
-            Call::Grant(request) => Answer::Grant(common(lease.lease_grant(request).await?)),
-            Call::Revoke(request) => Answer::Revoke(common(lease.lease_revoke(request).await?)),
-            Call::TimeToLive(request) => {
-                let mut answer = common(lease.lease_time_to_live(request).await?);
-                answer.ttl = answer.ttl.min(1);
-                answer.keys.sort_unstable();
-                Answer::TimeToLive(answer)
-            }
-            Call::Leases(request) => {
-                let mut answer = common(lease.lease_leases(request).await?);
-                answer.leases.sort_unstable_by_key(|lease| lease.id);
-                Answer::Leases(answer)
-            }
-            Call::KeepAlive(id) => {
-                let one = tokio_stream::once(LeaseKeepAliveRequest { id });
-                let answer = lease.lease_keep_alive(one).await?.into_inner().message().await?;
-                Answer::KeepAlive(answer.ok_or_else(|| Status::cancelled("the stream ended"))?.common())
-            }
-            Call::AuthEnable(request) => Answer::AuthEnable(common(auth.auth_enable(request).await?)),
-            Call::AuthDisable(request) => Answer::AuthDisable(common(auth.auth_disable(request).await?)),
-            Call::UserAdd(request) => Answer::UserAdd(common(auth.user_add(request).await?)),
-            Call::UserGet(request) => Answer::UserGet(common(auth.user_get(request).await?)),
-            Call::UserList(request) => Answer::UserList(common(auth.user_list(request).await?)),
-            Call::UserDelete(request) => Answer::UserDelete(common(auth.user_delete(request).await?)),
-            Call::UserChangePassword(request) => {
-                Answer::UserChangePassword(common(auth.user_change_password(request).await?))
-            }
-            Call::UserGrantRole(request) => {
-                Answer::UserGrantRole(common(auth.user_grant_role(request).await?))
-            }
-            Call::UserRevokeRole(request) => {
-                Answer::UserRevokeRole(common(auth.user_revoke_role(request).await?))
-            }
-            Call::RoleAdd(request) => Answer::RoleAdd(common(auth.role_add(request).await?)),
-            Call::RoleGet(request) => Answer::RoleGet(common(auth.role_get(request).await?)),
-            Call::RoleList(request) => Answer::RoleList(common(auth.role_list(request).await?)),
-            Call::RoleDelete(request) => Answer::RoleDelete(common(auth.role_delete(request).await?)),
-            Call::RoleGrantPermission(request) => {
-                Answer::RoleGrantPermission(common(auth.role_grant_permission(request).await?))
-            }
-            Call::RoleRevokePermission(request) => {
-                Answer::RoleRevokePermission(common(auth.role_revoke_permission(request).await?))
-            }
-        })
-    }
-}
-
-fn common<T: Answered>(response: Response<T>) -> T {
-    response.into_inner().common()
 }

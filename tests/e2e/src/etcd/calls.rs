@@ -3,12 +3,9 @@
 
 use bytes::Bytes;
 use proto::etcd::etcdserverpb::{
-    AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleGetRequest,
-    AuthRoleGrantPermissionRequest, AuthRoleListRequest, AuthRoleRevokePermissionRequest, AuthUserAddRequest,
-    AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthUserGetRequest, AuthUserGrantRoleRequest,
-    AuthUserListRequest, AuthUserRevokeRoleRequest, CompactionRequest, Compare, DeleteRangeRequest,
-    LeaseGrantRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest, PutRequest,
-    RangeRequest, RequestOp, TxnRequest, WatchCreateRequest,
+    CompactionRequest, Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseLeasesRequest,
+    LeaseRevokeRequest, LeaseTimeToLiveRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+    WatchCreateRequest,
     compare::{CompareResult, CompareTarget, TargetUnion},
     range_request::{SortOrder, SortTarget},
     request_op::Request,
@@ -18,36 +15,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
-/// One call.
-#[derive(Clone, Debug)]
-#[expect(missing_docs, reason = "named as in the API")]
-pub enum Call {
-    Range(RangeRequest),
-    Put(PutRequest),
-    Delete(DeleteRangeRequest),
-    Txn(TxnRequest),
-    Compact(CompactionRequest),
-    Grant(LeaseGrantRequest),
-    Revoke(LeaseRevokeRequest),
-    TimeToLive(LeaseTimeToLiveRequest),
-    Leases(LeaseLeasesRequest),
-    KeepAlive(i64),
-    AuthEnable(AuthEnableRequest),
-    AuthDisable(AuthDisableRequest),
-    UserAdd(AuthUserAddRequest),
-    UserGet(AuthUserGetRequest),
-    UserList(AuthUserListRequest),
-    UserDelete(AuthUserDeleteRequest),
-    UserChangePassword(AuthUserChangePasswordRequest),
-    UserGrantRole(AuthUserGrantRoleRequest),
-    UserRevokeRole(AuthUserRevokeRoleRequest),
-    RoleAdd(AuthRoleAddRequest),
-    RoleGet(AuthRoleGetRequest),
-    RoleList(AuthRoleListRequest),
-    RoleDelete(AuthRoleDeleteRequest),
-    RoleGrantPermission(AuthRoleGrantPermissionRequest),
-    RoleRevokePermission(AuthRoleRevokePermissionRequest),
-}
+use crate::etcd::answers::Call;
 
 const KEYS: [&str; 10] = ["a", "a/1", "a/2", "a\0", "b", "b/1", "b/2", "c", "\0", "\u{7f}"];
 const VALUES: [&str; 5] = ["", "1", "2", "10", "longer than the others"];

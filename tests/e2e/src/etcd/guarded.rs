@@ -5,8 +5,8 @@ use tonic::Code;
 use tonic::transport::Channel;
 
 use crate::etcd::accounts::{Act, SEATS, is_free, opening};
-use crate::etcd::answers::{Answer, Asker};
-use crate::etcd::calls::{Call, Source};
+use crate::etcd::answers::{Answer, Asker, Call};
+use crate::etcd::calls::Source;
 use crate::etcd::server::Running;
 
 /// Both servers.

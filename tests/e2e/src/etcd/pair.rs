@@ -15,8 +15,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 use tonic::transport::Channel;
 
-use crate::etcd::answers::{Answer, Asker};
-use crate::etcd::calls::{Call, Source};
+use crate::etcd::answers::{Answer, Asker, Call};
+use crate::etcd::calls::Source;
 use crate::etcd::server::Running;
 use crate::etcd::ties::untied;
 

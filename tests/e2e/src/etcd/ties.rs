@@ -8,8 +8,7 @@ use proto::etcd::etcdserverpb::{
 };
 use proto::etcd::mvccpb::KeyValue;
 
-use crate::etcd::answers::Answer;
-use crate::etcd::calls::Call;
+use crate::etcd::answers::{Answer, Call};
 
 /// The answer to a call, with what ties in the order of keys, and without what of that a limit left.
 pub fn untied(call: &Call, mut answer: Answer) -> Answer {

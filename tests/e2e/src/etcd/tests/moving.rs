@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use crate::etcd::accounts::{Act, opening};
-use crate::etcd::answers::{Answer, Asker};
-use crate::etcd::calls::{Call, Source};
+use crate::etcd::answers::{Answer, Asker, Call};
+use crate::etcd::calls::Source;
 use crate::etcd::guarded::Guarded;
 use crate::etcd::pair::Pair;
 use crate::etcd::server::{Running, directory};
