@@ -140,6 +140,16 @@ impl Cluster {
         self.kubectl_at("kontiki", arguments, None)
     }
 
+    /// Like [`Self::kubectl`], for a command line whose words contain no spaces.
+    pub fn kubectl_line(&self, line: &str) -> anyhow::Result<String> {
+        self.kubectl(&line.split(' ').collect::<Vec<_>>())
+    }
+
+    /// Applies a manifest in YAML or JSON.
+    pub fn apply(&self, manifest: impl std::fmt::Display) -> anyhow::Result<String> {
+        self.kubectl_with(&["apply", "-f", "-"], &manifest.to_string())
+    }
+
     /// Runs kubectl with this text as its input.
     pub fn kubectl_with(&self, arguments: &[&str], input: &str) -> anyhow::Result<String> {
         self.kubectl_at("kontiki", arguments, Some(input))

@@ -419,13 +419,7 @@ fn ports(view: &View<'_>) -> Seen {
 }
 
 fn audit_policy(view: &View<'_>) -> Seen {
-    view.cluster.kubectl(&[
-        "create",
-        "secret",
-        "generic",
-        "watched",
-        "--from-literal=k=never-in-a-record",
-    ])?;
+    view.cluster.kubectl_line("create secret generic watched --from-literal=k=never-in-a-record")?;
     view.admin()?.get("/api/v1/namespaces/default/secrets/watched")?;
     let log = audit_log(view.cluster)?;
     wait_for("the records are there", || {
@@ -491,12 +485,7 @@ fn default_account(view: &View<'_>) -> Seen {
 
 fn pod_security(view: &View<'_>) -> Seen {
     view.cluster.kubectl(&["create", "namespace", "strict"])?;
-    view.cluster.kubectl(&[
-        "label",
-        "namespace",
-        "strict",
-        "pod-security.kubernetes.io/enforce=restricted",
-    ])?;
+    view.cluster.kubectl_line("label namespace strict pod-security.kubernetes.io/enforce=restricted")?;
     let privileged = pod("wrong", &json!({"securityContext": {"privileged": true}}));
     let line = "POST /api/v1/namespaces/strict/pods?dryRun=All";
     wait_for("the account is there", || {

@@ -57,22 +57,20 @@ fn kontiki(cluster: &Cluster, line: &str) -> anyhow::Result<String> {
     Ok(text)
 }
 
-fn kubectl(cluster: &Cluster, line: &str) -> anyhow::Result<String> {
-    cluster.kubectl(&line.split(' ').collect::<Vec<_>>())
-}
-
 fn get(cluster: &Cluster, line: &str) -> anyhow::Result<Value> {
     cluster.get(&line.split(' ').collect::<Vec<_>>())
 }
 
 fn a_change_is_named_and_taken_back(cluster: &Cluster) -> anyhow::Result<()> {
-    kubectl(cluster, "create namespace shop")?;
-    kubectl(cluster, "-n shop create rolebinding alice --clusterrole=edit --user=alice")?;
-    kubectl(cluster, "-n shop create deployment web --image=web:1 --replicas=0")?;
+    cluster.kubectl_line("create namespace shop")?;
+    cluster.kubectl_line("-n shop create rolebinding alice --clusterrole=edit --user=alice")?;
+    cluster.kubectl_line("-n shop create deployment web --image=web:1 --replicas=0")?;
     let good = get(cluster, "-n shop deployment web")?;
     let good = good["metadata"]["resourceVersion"].as_str().context("no resource version")?;
-    wait_for("alice may edit", || kubectl(cluster, "-n shop --as=alice set image deployment/web web=web:2"))?;
-    kubectl(cluster, "-n shop create configmap later")?;
+    wait_for("alice may edit", || {
+        cluster.kubectl_line("-n shop --as=alice set image deployment/web web=web:2")
+    })?;
+    cluster.kubectl_line("-n shop create configmap later")?;
 
     let change = r#"spec.template.spec.containers[web].image: "web:1" -> "web:2""#;
     let history = kontiki(cluster, "history deployment/web -n shop")?;
@@ -86,12 +84,12 @@ fn a_change_is_named_and_taken_back(cluster: &Cluster) -> anyhow::Result<()> {
     let diff = kontiki(cluster, "diff --from -1d -n shop")?;
     ensure!(diff.contains("past begins at") && diff.contains("created deployment/web"), "{diff}");
 
-    let image = || kubectl(cluster, "-n shop get deployment web -o jsonpath={..image}");
+    let image = || cluster.kubectl_line("-n shop get deployment web -o jsonpath={..image}");
     let plan = kontiki(cluster, "rollback deployment/web -n shop --dry-run")?;
     ensure!(plan.contains("would update") && image()? == "web:2", "{plan}");
     let seen = plan.split_whitespace().last().context("a dry run names a revision")?;
     let rollback = format!("rollback deployment/web -n shop --to {good} --unchanged-since {seen}");
-    kubectl(cluster, "-n shop set image deployment/web web=web:3")?;
+    cluster.kubectl_line("-n shop set image deployment/web web=web:3")?;
     ensure!(kontiki(cluster, &rollback).is_err_and(|why| why.to_string().contains("was changed after")));
     ensure!(image()? == "web:3");
     // That changes the resource version and the status, and the content is as the dry run saw it.
@@ -101,26 +99,26 @@ fn a_change_is_named_and_taken_back(cluster: &Cluster) -> anyhow::Result<()> {
     ensure!(image()? == "web:1");
     kontiki(cluster, &format!("rollback namespace/shop --to {good} --prune --dry-run"))?;
     kontiki(cluster, &format!("rollback namespace/shop --to {good}"))?;
-    kubectl(cluster, "-n shop get configmap later")?;
+    cluster.kubectl_line("-n shop get configmap later")?;
     kontiki(cluster, &format!("rollback namespace/shop --to {good} --prune"))?;
-    ensure!(kubectl(cluster, "-n shop get configmap later").is_err());
+    ensure!(cluster.kubectl_line("-n shop get configmap later").is_err());
     Ok(())
 }
 
 fn the_past_is_read_and_restored_with_the_callers_rights(cluster: &Cluster) -> anyhow::Result<()> {
-    kubectl(cluster, "create namespace vault")?;
-    kubectl(cluster, "-n vault create rolebinding ed --clusterrole=edit --user=ed")?;
-    kubectl(cluster, "-n vault create rolebinding vi --clusterrole=view --user=vi")?;
-    kubectl(cluster, "-n vault create configmap plain")?;
-    kubectl(cluster, "-n vault create secret generic key --from-literal=word=old")?;
-    kubectl(cluster, r#"-n vault patch secret key -p {"stringData":{"word":"new"}}"#)?;
-    kubectl(cluster, "-n vault delete configmap plain")?;
-    wait_for("the viewer may list", || kubectl(cluster, "-n vault --as=vi get configmaps"))?;
+    cluster.kubectl_line("create namespace vault")?;
+    cluster.kubectl_line("-n vault create rolebinding ed --clusterrole=edit --user=ed")?;
+    cluster.kubectl_line("-n vault create rolebinding vi --clusterrole=view --user=vi")?;
+    cluster.kubectl_line("-n vault create configmap plain")?;
+    cluster.kubectl_line("-n vault create secret generic key --from-literal=word=old")?;
+    cluster.kubectl_line(r#"-n vault patch secret key -p {"stringData":{"word":"new"}}"#)?;
+    cluster.kubectl_line("-n vault delete configmap plain")?;
+    wait_for("the viewer may list", || cluster.kubectl_line("-n vault --as=vi get configmaps"))?;
     // `old` in base64.
     let old = "b2xk";
 
     let history = |user: &str, more: &str| {
-        kubectl(cluster, &format!("--as={user} get --raw /kontiki/v1/history?namespace=vault{more}"))
+        cluster.kubectl_line(&format!("--as={user} get --raw /kontiki/v1/history?namespace=vault{more}"))
     };
     let of_editor = history("ed", "&resource=secrets&name=key")?;
     ensure!(of_editor.contains("data.word") && !of_editor.contains(old), "{of_editor}");
@@ -144,7 +142,7 @@ fn the_past_is_read_and_restored_with_the_callers_rights(cluster: &Cluster) -> a
         );
     }
     post("ed", undelete)?;
-    kubectl(cluster, "-n vault get configmap plain")?;
+    cluster.kubectl_line("-n vault get configmap plain")?;
 
     ensure!(!kontiki(cluster, "history -n vault")?.contains(old));
     ensure!(kontiki(cluster, "history secret/key -n vault")?.contains(old));
@@ -163,9 +161,9 @@ fn a_definition_returns_with_its_objects_and_their_dependents(cluster: &Cluster)
     create(&format!(
         "kind: Secret\napiVersion: v1\nmetadata:\n  name: of-widget\n  ownerReferences: [{{apiVersion: example.com/v1, kind: Widget, name: one, uid: {uid}, controller: true}}]"
     ))?;
-    kubectl(cluster, "delete crd widgets.example.com")?;
+    cluster.kubectl_line("delete crd widgets.example.com")?;
     // The garbage collector may not have heard of widgets yet.
-    kubectl(cluster, "delete secret of-widget --ignore-not-found")?;
+    cluster.kubectl_line("delete secret of-widget --ignore-not-found")?;
 
     kontiki(cluster, "undelete crd/widgets.example.com")?;
     let (widget, secret) = (get(cluster, "widgets.example.com one")?, get(cluster, "secret of-widget")?);
@@ -175,11 +173,11 @@ fn a_definition_returns_with_its_objects_and_their_dependents(cluster: &Cluster)
 }
 
 fn a_service_returns_although_its_address_is_taken(cluster: &Cluster) -> anyhow::Result<()> {
-    kubectl(cluster, "create service nodeport front --tcp=80")?;
+    cluster.kubectl_line("create service nodeport front --tcp=80")?;
     let old = get(cluster, "service front")?["spec"].clone();
     let address = old["clusterIP"].as_str().context("no address")?;
-    kubectl(cluster, "delete service front")?;
-    kubectl(cluster, &format!("create service clusterip other --tcp=80 --clusterip={address}"))?;
+    cluster.kubectl_line("delete service front")?;
+    cluster.kubectl_line(&format!("create service clusterip other --tcp=80 --clusterip={address}"))?;
     let report = kontiki(cluster, "undelete service/front")?;
     ensure!(report.contains("no longer free"), "{report}");
     let new = get(cluster, "service front")?["spec"].clone();
@@ -188,18 +186,18 @@ fn a_service_returns_although_its_address_is_taken(cluster: &Cluster) -> anyhow:
 }
 
 fn a_namespace_returns_with_its_data(cluster: &Cluster) -> anyhow::Result<()> {
-    kubectl(cluster, "create namespace db")?;
+    cluster.kubectl_line("create namespace db")?;
     cluster.kubectl_with(&["-n", "db", "apply", "-f", "-"], DATABASE)?;
     let exec = |command: &str| cluster.kubectl(&["-n", "db", "exec", "log-0", "--", "sh", "-c", command]);
     wait_for("the database takes a row", || exec("echo precious > /data/rows"))?;
-    kubectl(cluster, "delete namespace db")?;
+    cluster.kubectl_line("delete namespace db")?;
 
     let plan = kontiki(cluster, "undelete namespace/db --dry-run")?;
     ensure!(
         plan.contains("would create persistentvolumeclaim/data-log-0") && !plan.contains("pod/"),
         "{plan}"
     );
-    ensure!(kubectl(cluster, "get namespace db").is_err());
+    ensure!(cluster.kubectl_line("get namespace db").is_err());
     kontiki(cluster, "undelete namespace/db")?;
     ensure!(wait_for("the database runs again", || exec("cat /data/rows || true"))?.contains("precious"));
     let again = kontiki(cluster, "undelete namespace/db")?;
@@ -208,10 +206,10 @@ fn a_namespace_returns_with_its_data(cluster: &Cluster) -> anyhow::Result<()> {
     // Another tenant gets the name, but neither the past nor the data.
     let set = get(cluster, "-n db statefulset log")?;
     let then = set["metadata"]["resourceVersion"].as_str().context("no resource version")?;
-    kubectl(cluster, "delete namespace db")?;
-    kubectl(cluster, "create namespace db")?;
-    kubectl(cluster, "-n db create rolebinding next --clusterrole=admin --user=next")?;
-    wait_for("the next tenant may list", || kubectl(cluster, "-n db --as=next get pvc"))?;
+    cluster.kubectl_line("delete namespace db")?;
+    cluster.kubectl_line("create namespace db")?;
+    cluster.kubectl_line("-n db create rolebinding next --clusterrole=admin --user=next")?;
+    wait_for("the next tenant may list", || cluster.kubectl_line("-n db --as=next get pvc"))?;
     let undelete = "/kontiki/v1/undelete?resource=pvc&namespace=db&name=data-log-0";
     for (more, expect) in [(String::new(), "no deletion"), (format!("&to={then}"), "cluster-wide rights")] {
         let path = format!("{undelete}{more}");
@@ -224,7 +222,7 @@ fn a_namespace_returns_with_its_data(cluster: &Cluster) -> anyhow::Result<()> {
         format!("search?q=data-log&at={then}"),
         "history?namespace=db".to_owned(),
     ] {
-        let read = |user: &str| kubectl(cluster, &format!("{user}get --raw /kontiki/v1/{path}"));
+        let read = |user: &str| cluster.kubectl_line(&format!("{user}get --raw /kontiki/v1/{path}"));
         ensure!(read("")?.contains("data-log-0"), "{path}");
         let said = read("--as=next ").unwrap_or_else(|why| why.to_string());
         ensure!(!said.contains("data-log-0"), "{path}: {said}");

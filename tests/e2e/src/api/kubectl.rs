@@ -57,44 +57,35 @@ fn audit_records_are_in_the_log_only_for_who_asks(cluster: &Cluster) -> anyhow::
 }
 
 fn kubectl_finds_everything_where_it_expects_it(cluster: &Cluster) -> anyhow::Result<()> {
-    let contains = |arguments: &[&str], expect: &[&str]| -> anyhow::Result<()> {
-        let text = cluster.kubectl(arguments)?;
+    let contains = |line: &str, expect: &[&str]| -> anyhow::Result<()> {
+        let text = cluster.kubectl_line(line)?;
         expect.iter().try_for_each(|part| {
-            ensure!(text.contains(part), "kubectl {} says no {part:?}:\n{text}", arguments.join(" "));
+            ensure!(text.contains(part), "kubectl {line} says no {part:?}:\n{text}");
             Ok(())
         })
     };
-    contains(&["version"], &["Server Version: v1.37"])?;
+    contains("version", &["Server Version: v1.37"])?;
     contains(
-        &["api-resources"],
+        "api-resources",
         &["deployments", "deploy", "apps/v1", "networkpolicies", "customresourcedefinitions"],
     )?;
-    contains(
-        &["get", "namespaces"],
-        &["default", "kube-system", "kube-public", "kube-node-lease", "Active"],
-    )?;
-    contains(&["get", "service", "kubernetes"], &["ClusterIP", "443/TCP"])?;
-    contains(&["explain", "deployment.spec.strategy"], &["rollingUpdate", "FIELDS"])?;
-    contains(&["auth", "can-i", "create", "pods"], &["yes"])?;
-    contains(
-        &["create", "deployment", "web", "--image=x", "--replicas=2"],
-        &["deployment.apps/web created"],
-    )?;
+    contains("get namespaces", &["default", "kube-system", "kube-public", "kube-node-lease", "Active"])?;
+    contains("get service kubernetes", &["ClusterIP", "443/TCP"])?;
+    contains("explain deployment.spec.strategy", &["rollingUpdate", "FIELDS"])?;
+    contains("auth can-i create pods", &["yes"])?;
+    contains("create deployment web --image=x --replicas=2", &["deployment.apps/web created"])?;
     wait_for("pods exist", || {
         let pods = cluster.get(&["pods", "-l", "app=web"])?;
         ensure!(pods["items"].as_array().is_some_and(|items| items.len() == 2), "{pods}");
         Ok(())
     })?;
-    contains(&["get", "pods", "--field-selector", "status.phase=Pending"], &["Pending"])?;
-    contains(&["scale", "deployment/web", "--replicas=1"], &["scaled"])?;
-    contains(&["label", "deployment/web", "tier=front"], &["labeled"])?;
-    contains(&["get", "deploy", "-l", "tier=front"], &["web"])?;
-    contains(&["annotate", "deploy/web", "a=b"], &["annotated"])?;
-    contains(
-        &["get", "all"],
-        &["pod/web-", "deployment.apps/web", "replicaset.apps/web-", "service/kubernetes"],
-    )?;
-    contains(&["delete", "deployment", "web", "--wait"], &["deleted"])?;
+    contains("get pods --field-selector status.phase=Pending", &["Pending"])?;
+    contains("scale deployment/web --replicas=1", &["scaled"])?;
+    contains("label deployment/web tier=front", &["labeled"])?;
+    contains("get deploy -l tier=front", &["web"])?;
+    contains("annotate deploy/web a=b", &["annotated"])?;
+    contains("get all", &["pod/web-", "deployment.apps/web", "replicaset.apps/web-", "service/kubernetes"])?;
+    contains("delete deployment web --wait", &["deleted"])?;
     wait_for("the pods are collected", || {
         let left = cluster.kubectl(&["get", "pods,rs", "-l", "app=web", "-o", "name"])?;
         ensure!(left.is_empty(), "{left}");

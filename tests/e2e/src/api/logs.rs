@@ -31,7 +31,7 @@ fn the_last_words_of_deleted_pods_are_found() -> anyhow::Result<()> {
         "apiVersion": "apps/v1", "kind": "DaemonSet", "metadata": {"name": "web"},
         "spec": {"selector": {"matchLabels": {"app": "web"}}, "template": pod},
     });
-    cluster.kubectl_with(&["apply", "-f", "-"], &set.to_string())?;
+    cluster.apply(set)?;
     wait_for("both pods have spoken, and cannot clear the terminal", || {
         let found = logs(&cluster, &["ds/web", "-o", "plain"])?;
         ensure!(found.0 && found.1 == "ready \\u001b[2J\n".repeat(2), "{found:?}");

@@ -25,15 +25,14 @@ fn check(cluster_cidr: &str, families: &[&str]) -> anyhow::Result<()> {
         return Ok(());
     }
     let cluster = Cluster::up_with(1, 2, &["--cluster-cidr", cluster_cidr])?;
-    let apply = |object: Value| cluster.kubectl_with(&["apply", "-f", "-"], &object.to_string());
     for (name, node) in [("web", "node-1"), ("friend", "node-2"), ("stranger", "node-2")] {
         let container = json!({"name": "c", "image": "docker.io/library/kontiki-hello:1",
             "ports": [{"name": "http", "containerPort": 8080}]});
         let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": {"app": name}},
             "spec": {"nodeName": node, "containers": [container]}});
-        wait_for("the namespace takes pods", || apply(pod.clone()))?;
+        wait_for("the namespace takes pods", || cluster.apply(&pod))?;
     }
-    apply(
+    cluster.apply(
         json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "web"}, "spec": {"type": "NodePort",
         "ipFamilyPolicy": "PreferDualStack", "selector": {"app": "web"}, "ports": [{"port": 80, "targetPort": "http", "nodePort": 30080}]}}),
     )?;
@@ -79,7 +78,7 @@ fn check(cluster_cidr: &str, families: &[&str]) -> anyhow::Result<()> {
 
     // The node of `web` must know a pod of the other node, and nobody has given it a role for that.
     let from = json!([{"podSelector": {"matchLabels": {"app": "friend"}}}]);
-    apply(
+    cluster.apply(
         json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "web"},
         "spec": {"podSelector": {"matchLabels": {"app": "web"}}, "ingress": [{"from": from, "ports": [{"port": "http"}]}]}}),
     )?;
@@ -93,7 +92,7 @@ fn check(cluster_cidr: &str, families: &[&str]) -> anyhow::Result<()> {
 
     // The proxy passes connections on, so a pod without egress does not reach that of its own node either.
     expect("stranger", &nodes[1], 80, "Hello from Kontiki")?;
-    apply(
+    cluster.apply(
         json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "stay"},
         "spec": {"podSelector": {"matchLabels": {"app": "stranger"}}, "policyTypes": ["Egress"]}}),
     )?;
@@ -104,11 +103,10 @@ fn check(cluster_cidr: &str, families: &[&str]) -> anyhow::Result<()> {
 
 /// The pod `web` is behind a policy that does not name the proxy yet.
 fn check_ingress_proxy(cluster: &Cluster, nodes: &[String; 2]) -> anyhow::Result<()> {
-    let apply = |object: Value| cluster.kubectl_with(&["apply", "-f", "-"], &object.to_string());
     let ingress = |namespace: &str, host: Option<&str>, annotations: Value| {
         let backend = json!({"service": {"name": "web", "port": {"number": 80}}});
         let rule = json!({"host": host, "http": {"paths": [{"path": "/", "pathType": "Prefix", "backend": backend}]}});
-        apply(json!({"apiVersion": "networking.k8s.io/v1", "kind": "Ingress",
+        cluster.apply(json!({"apiVersion": "networking.k8s.io/v1", "kind": "Ingress",
             "metadata": {"namespace": namespace, "name": "web", "annotations": annotations}, "spec": {"rules": [rule]}}))
     };
     let expect = |host: &str, code: &str| {
@@ -128,7 +126,7 @@ fn check_ingress_proxy(cluster: &Cluster, nodes: &[String; 2]) -> anyhow::Result
     expect("site", "502")?;
     let proxy = json!({"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "kube-system"}},
         "podSelector": {"matchLabels": {"app.kubernetes.io/name": "kontiki-ingress"}}});
-    apply(
+    cluster.apply(
         json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "proxy"},
         "spec": {"podSelector": {"matchLabels": {"app": "web"}}, "ingress": [{"from": [proxy]}]}}),
     )?;
@@ -136,15 +134,7 @@ fn check_ingress_proxy(cluster: &Cluster, nodes: &[String; 2]) -> anyhow::Result
 
     // Another namespace does not get in with the proxy's identity.
     cluster.kubectl(&["create", "namespace", "other"])?;
-    cluster.kubectl(&[
-        "-n",
-        "other",
-        "create",
-        "service",
-        "externalname",
-        "web",
-        "--external-name=web.default.svc",
-    ])?;
+    cluster.kubectl_line("-n other create service externalname web --external-name=web.default.svc")?;
     ingress("other", Some("other"), soon)?;
     expect("other", "502")?;
 

@@ -59,7 +59,7 @@ fn kubectl_at(cluster: &Cluster, moment: &str, arguments: &str) -> anyhow::Resul
 fn kubectl_reads_what_is_gone(cluster: &Cluster) -> anyhow::Result<()> {
     cluster.kubectl(&["create", "namespace", "then"])?;
     cluster.kubectl(&["-n", "then", "create", "deployment", "web", "--image=old"])?;
-    cluster.kubectl_with(&["apply", "-f", "-"], RAFTS)?;
+    cluster.apply(RAFTS)?;
     let raft = "{apiVersion: past.example.com/v1, kind: Raft, metadata: {name: a}, wood: balsa}";
     wait_for("a raft is made", || {
         cluster.kubectl_with(&["-n", "then", "apply", "-f", "-"], &format!("---\n{raft}"))
@@ -90,16 +90,15 @@ fn kubectl_reads_what_is_gone(cluster: &Cluster) -> anyhow::Result<()> {
 }
 
 fn past_secrets_take_a_right_of_their_own_and_can_be_purged(cluster: &Cluster) -> anyhow::Result<()> {
-    let kubectl = |arguments: &str| cluster.kubectl(&arguments.split(' ').collect::<Vec<_>>());
-    kubectl("create namespace vault")?;
-    kubectl("-n vault create secret generic key --from-literal=k=leaked")?;
-    kubectl("-n vault create secret generic other --from-literal=k=kept")?;
+    cluster.kubectl_line("create namespace vault")?;
+    cluster.kubectl_line("-n vault create secret generic key --from-literal=k=leaked")?;
+    cluster.kubectl_line("-n vault create secret generic other --from-literal=k=kept")?;
     let then = format!("/kontiki/v1/at/{}/api/v1/namespaces/vault", revision(cluster)?);
-    kubectl(r#"-n vault patch secret key -p {"stringData":{"k":"new"}}"#)?;
+    cluster.kubectl_line(r#"-n vault patch secret key -p {"stringData":{"k":"new"}}"#)?;
     // Made after that moment: the rights of today count.
-    kubectl("-n vault create rolebinding edith --clusterrole=admin --user=edith")?;
-    kubectl("-n vault create role today --verb=get,list,watch --resource=configmaps")?;
-    kubectl("-n vault create rolebinding tom --role=today --user=tom")?;
+    cluster.kubectl_line("-n vault create rolebinding edith --clusterrole=admin --user=edith")?;
+    cluster.kubectl_line("-n vault create role today --verb=get,list,watch --resource=configmaps")?;
+    cluster.kubectl_line("-n vault create rolebinding tom --role=today --user=tom")?;
 
     let server = Server::of(cluster)?;
     let (admin, edith, tom) =

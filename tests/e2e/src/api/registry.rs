@@ -129,16 +129,8 @@ pub fn images_come_from_a_real_registry(cluster: &Cluster) -> anyhow::Result<()>
     };
     let secret_layer = mirror.push(&dir, "secret", "")?;
     let (image, login) = (format!("{host}/secret:1"), json!({"imagePullSecrets": [{"name": "login"}]}));
-    let server = format!("--docker-server={host}");
-    cluster.kubectl(&[
-        "create",
-        "secret",
-        "docker-registry",
-        "login",
-        &server,
-        "--docker-username=ann",
-        "--docker-password=secret",
-    ])?;
+    let user = "--docker-username=ann --docker-password=secret";
+    cluster.kubectl_line(&format!("create secret docker-registry login --docker-server={host} {user}"))?;
     refused(sleeper("unknown-authority", json!({"image": image}), login.clone()), "certificate")?;
 
     let mut settings = json!({

@@ -86,13 +86,7 @@ impl Server {
 
     /// The first server of a cluster.
     pub fn of(cluster: &Cluster) -> anyhow::Result<Self> {
-        let url = cluster.kubectl(&[
-            "config",
-            "view",
-            "--minify",
-            "-o",
-            "jsonpath={.clusters[0].cluster.server}",
-        ])?;
+        let url = cluster.kubectl_line("config view --minify -o jsonpath={.clusters[0].cluster.server}")?;
         let address =
             url.trim_start_matches("https://").parse().with_context(|| format!("no address: {url}"))?;
         let pki = cluster.data_dir().join("pki");

@@ -62,7 +62,7 @@ fn no_count_and_no_list_stops_the_cluster() -> anyhow::Result<()> {
 }
 
 fn a_workload_lives_its_life(cluster: &Cluster) -> anyhow::Result<()> {
-    cluster.kubectl_with(&["apply", "-f", "-"], HELLO)?;
+    cluster.apply(HELLO)?;
     let pods = wait_for_ready(cluster, 3)?;
     let first = name(&pods[0]).to_owned();
     let exec = |command: &str| cluster.kubectl(&["-n", "hello", "exec", &first, "--", "sh", "-c", command]);
@@ -96,14 +96,7 @@ fn a_workload_lives_its_life(cluster: &Cluster) -> anyhow::Result<()> {
     }
 
     // A rolling update, and back.
-    cluster.kubectl(&[
-        "-n",
-        "hello",
-        "set",
-        "image",
-        "deployment/hello",
-        "web=docker.io/library/kontiki-hello:2",
-    ])?;
+    cluster.kubectl_line("-n hello set image deployment/hello web=docker.io/library/kontiki-hello:2")?;
     cluster.kubectl(&["-n", "hello", "rollout", "status", "deployment/hello", "--timeout=120s"])?;
     wait_for_ready(cluster, 3)?;
     let pods = ready_pods(cluster)?;

@@ -14,9 +14,9 @@ fn a_killed_leader_stops_no_rollout_and_no_container() -> anyhow::Result<()> {
         return Ok(());
     }
     let cluster = Cluster::up(3, 2)?;
-    cluster.kubectl_with(&["apply", "-f", "-"], HELLO)?;
+    cluster.apply(HELLO)?;
     cluster.kubectl(&["-n", "hello", "rollout", "status", "deployment/hello", "--timeout=120s"])?;
-    cluster.kubectl_with(&["apply", "-f", "-"], WITNESS)?;
+    cluster.apply(WITNESS)?;
     wait_for("the witness runs", || {
         let pod = cluster.get(&["pod", "witness"])?;
         ensure!(pod["status"]["phase"] == "Running", "{}", pod["status"]);
@@ -138,9 +138,7 @@ fn expect_same_terms(cluster: &Cluster, before: &[Term]) -> anyhow::Result<()> {
 
 fn expect_controllers_work(cluster: &Cluster, namespace: &str) -> anyhow::Result<()> {
     let manifest = format!("{{apiVersion: v1, kind: Namespace, metadata: {{name: {namespace}}}}}");
-    wait_for("the namespace is created", || {
-        cluster.kubectl_with(&["apply", "-f", "-"], &format!("---\n{manifest}"))
-    })?;
+    wait_for("the namespace is created", || cluster.apply(format!("---\n{manifest}")))?;
     wait_for("it gets its service account", || cluster.get(&["-n", namespace, "serviceaccount", "default"]))
         .map(drop)
 }

@@ -117,14 +117,7 @@ pub fn traffic_goes_where_it_belongs(cluster: &Cluster) -> anyhow::Result<()> {
 
 /// The Service has the addresses of the nodes already when it asks for the port of Ingresses.
 fn a_balancer_is_changed_to_a_port_of_the_node(cluster: &Cluster) -> anyhow::Result<()> {
-    cluster.kubectl(&[
-        "expose",
-        "pod",
-        "thief",
-        "--type=LoadBalancer",
-        "--port=18099",
-        "--target-port=8080",
-    ])?;
+    cluster.kubectl_line("expose pod thief --type=LoadBalancer --port=18099 --target-port=8080")?;
     let has_address = |expect: bool| {
         let service = cluster.get(&["service", "thief"])?;
         ensure!(service["status"]["loadBalancer"]["ingress"][0].is_object() == expect, "{service}");

@@ -34,14 +34,7 @@ pub fn no_count_and_no_list_stops_the_cluster(cluster: &Cluster) -> anyhow::Resu
     for namespace in ["extremes", PODS] {
         cluster.kubectl(&["create", "namespace", namespace])?;
     }
-    cluster.kubectl(&[
-        "-n",
-        "extremes",
-        "create",
-        "quota",
-        "none",
-        "--hard=pods=0,persistentvolumeclaims=0",
-    ])?;
+    cluster.kubectl_line("-n extremes create quota none --hard=pods=0,persistentvolumeclaims=0")?;
     let server = Server::of(cluster)?;
     let user = server.user("extremist", &["system:masters"])?;
     user.wait_for(&format!("/api/v1/namespaces/{PODS}/serviceaccounts/default"), 200)?;
@@ -72,16 +65,9 @@ pub fn no_count_and_no_list_stops_the_cluster(cluster: &Cluster) -> anyhow::Resu
         let pod = pods::pod(&format!("refers-{pod}"), &[container], &json!({}));
         cluster.kubectl_with(&["-n", PODS, "create", "-f", "-"], &pod.to_string())?;
     }
-    cluster.kubectl(&[
-        "-n",
-        PODS,
-        "wait",
-        "--for=condition=Ready",
-        "--timeout=100s",
-        "pod/refers-0",
-        "pod/refers-1",
-        "pod/refers-2",
-    ])?;
+    cluster.kubectl_line(&format!(
+        "-n {PODS} wait --for=condition=Ready --timeout=100s pod/refers-0 pod/refers-1 pod/refers-2"
+    ))?;
     let after = pods::pod("after-extremes", &[pods::container("c", "sleep 600", &json!({}))], &json!({}));
     pods::run(cluster, &after)?;
     cluster.kubectl(&["delete", "pod", "after-extremes"])?;

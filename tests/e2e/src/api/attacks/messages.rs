@@ -49,20 +49,12 @@ fn secret(subresource: &str) -> GetRequest {
 
 /// Kim has all rights on a group that nobody serves, Sam may scale everything, and Own has all rights in one namespace.
 pub fn messages_follow_the_same_rules(cluster: &Cluster) -> anyhow::Result<()> {
-    cluster.kubectl_with(&["apply", "-f", "-"], RIGHTS)?;
+    cluster.apply(RIGHTS)?;
     cluster.kubectl(&["-n", "messages", "create", "secret", "generic", "s", "--from-literal=k=v"])?;
     for (user, role) in
         [("kim", "--role=widgets"), ("sam", "--role=scaler"), ("own", "--clusterrole=cluster-admin")]
     {
-        cluster.kubectl(&[
-            "-n",
-            "messages",
-            "create",
-            "rolebinding",
-            user,
-            role,
-            &format!("--user={user}"),
-        ])?;
+        cluster.kubectl_line(&format!("-n messages create rolebinding {user} {role} --user={user}"))?;
     }
     let server = Server::of(cluster)?;
     let (kim, sam, own) = (server.user("kim", &[])?, server.user("sam", &[])?, server.user("own", &[])?);

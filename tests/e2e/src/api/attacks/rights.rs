@@ -53,7 +53,7 @@ fn binding(name: &str, kind: &str, of: &str) -> Value {
 
 /// Ann manages the roles of a namespace, and may read pods there. She may hand that on, and nothing else, whatever verb she says it with.
 pub fn nobody_grants_what_they_do_not_have(cluster: &Cluster) -> anyhow::Result<()> {
-    cluster.kubectl_with(&["apply", "-f", "-"], ANN)?;
+    cluster.apply(ANN)?;
     let server = Server::of(cluster)?;
     let ann = server.user("ann", &[])?;
     let space = "/api/v1/namespaces/granted";
@@ -195,7 +195,7 @@ rules: [{apiGroups: [""], resources: [configmaps], verbs: [get, list]}]
 
 /// Pat may write roles, and holds nothing else. A label, too, can hand rights on: to everybody whose role collects what is labelled so.
 pub fn roles_collect_only_what_their_writer_has(cluster: &Cluster) -> anyhow::Result<()> {
-    cluster.kubectl_with(&["apply", "-f", "-"], COLLECTED)?;
+    cluster.apply(COLLECTED)?;
     for (user, role) in [("pat", "role-writer"), ("viewer", "view"), ("nan", "harmless")] {
         let (role, of) = (format!("--clusterrole={role}"), format!("--user={user}"));
         cluster.kubectl(&["create", "clusterrolebinding", user, &role, &of])?;
@@ -251,7 +251,7 @@ rules: [{apiGroups: [""], resources: [users], resourceNames: [lea], verbs: [impe
 
 /// A front end reads secrets, and may speak for any user but for no group. Ole may speak for Lea only.
 pub fn nobody_speaks_for_others_without_the_right(cluster: &Cluster) -> anyhow::Result<()> {
-    cluster.kubectl_with(&["apply", "-f", "-"], FRONT)?;
+    cluster.apply(FRONT)?;
     cluster.kubectl(&["create", "clusterrolebinding", "front", "--clusterrole=front", "--user=front"])?;
     cluster.kubectl(&["create", "clusterrolebinding", "ole", "--clusterrole=only-lea", "--user=ole"])?;
     let server = Server::of(cluster)?;

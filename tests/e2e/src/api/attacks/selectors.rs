@@ -15,16 +15,9 @@ pub fn a_selector_hides_nothing_from_the_rules(cluster: &Cluster) -> anyhow::Res
         cluster.kubectl(&["-n", "selected", "create", "secret", "generic", name, "--from-literal=k=v"])?;
     }
     let verbs = "--verb=get,list,watch,deletecollection";
-    cluster.kubectl(&[
-        "-n",
-        "selected",
-        "create",
-        "role",
-        "one",
-        verbs,
-        "--resource=secrets",
-        "--resource-name=mine",
-    ])?;
+    cluster.kubectl_line(&format!(
+        "-n selected create role one {verbs} --resource=secrets --resource-name=mine"
+    ))?;
     cluster.kubectl(&["-n", "selected", "create", "rolebinding", "eve", "--role=one", "--user=eve"])?;
     let server = Server::of(cluster)?;
     let eve = server.user("eve", &[])?;
