@@ -8,10 +8,10 @@ use bytes::Bytes;
 use harness::{Cluster, wait_for};
 use http::{Request, StatusCode, header};
 use http_body_util::{BodyExt as _, Full};
+use http_client::tls::Trust;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
-use rustls::{ClientConfig, RootCertStore, crypto::aws_lc_rs};
-use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject as _};
+use rustls_pki_types::ServerName;
 use serde_json::Value;
 use tokio::{io::AsyncReadExt as _, net::TcpStream, runtime::Runtime};
 use tokio_rustls::{TlsConnector, client::TlsStream};
@@ -190,17 +190,10 @@ pub async fn connect(
     authority: &str,
     issued: Option<&Issued>,
 ) -> anyhow::Result<TlsStream<TcpStream>> {
-    let mut roots = RootCertStore::empty();
-    roots.add(CertificateDer::from_pem_slice(authority.as_bytes())?)?;
-    let builder = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
-        .with_safe_default_protocol_versions()?
-        .with_root_certificates(roots);
+    let trust = Trust::bundle(authority.as_bytes())?;
     let tls = match issued {
-        None => builder.with_no_client_auth(),
-        Some(Issued { certificate, key }) => {
-            let chain = vec![CertificateDer::from_pem_slice(certificate.as_bytes())?];
-            builder.with_client_auth_cert(chain, PrivateKeyDer::from_pem_slice(key.as_bytes())?)?
-        }
+        None => trust.anonymous(),
+        Some(Issued { certificate, key }) => trust.with_identity(certificate.as_bytes(), key.as_bytes())?,
     };
     let stream = TcpStream::connect(address).await?;
     let name = ServerName::IpAddress(address.ip().into());
