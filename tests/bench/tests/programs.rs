@@ -1,11 +1,20 @@
 //! The programs run: what they measure is not judged here.
 
-use std::process::{Command, Stdio};
+use std::{
+    path::Path,
+    process::{Command, Stdio},
+};
 
 fn bench() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_kontiki-bench"));
     command.stdin(Stdio::null());
     command
+}
+
+/// Runs a benchmark with its temporary files in `dir`, and returns its output.
+fn measure(dir: &Path, arguments: &[&str]) -> String {
+    harness::isolate().expect("the test can be isolated");
+    harness::process::output(bench().args(arguments).env("TMPDIR", dir)).expect("the benchmark succeeds")
 }
 
 #[test]
@@ -31,16 +40,9 @@ fn every_program_says_what_it_takes() {
 
 #[test]
 fn a_store_is_measured_and_gone_afterwards() {
-    harness::isolate().unwrap();
     let dir = tempfile::tempdir().unwrap();
     let only = "S1,S5,S6,S7,S8,S9,S15,S16";
-    let output = bench()
-        .args(["store", "--quick", "--seconds", "0.1", "--no-peer", "--only", only])
-        .env("TMPDIR", dir.path())
-        .output()
-        .unwrap();
-    let (text, error) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    assert!(output.status.success(), "{text}{error}");
+    let text = measure(dir.path(), &["store", "--quick", "--seconds", "0.1", "--no-peer", "--only", only]);
     for row in ["fdatasync of", "a call, 1 client"].into_iter().chain(only.split(',')) {
         assert!(text.lines().any(|line| line.trim_start().starts_with(row)), "no {row:?} in: {text}");
     }
@@ -49,16 +51,10 @@ fn a_store_is_measured_and_gone_afterwards() {
 
 #[test]
 fn an_api_server_is_measured_and_gone_afterwards() {
-    harness::isolate().unwrap();
     let dir = tempfile::tempdir().unwrap();
     let only = "A1,A3,A4,A5,A7,A8,A10,A11,A12";
-    let output = bench()
-        .args(["api", "--quick", "--pods", "50", "--no-peer", "--no-pin", "--only", only])
-        .env("TMPDIR", dir.path())
-        .output()
-        .unwrap();
-    let (text, error) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    assert!(output.status.success(), "{text}{error}");
+    let text =
+        measure(dir.path(), &["api", "--quick", "--pods", "50", "--no-peer", "--no-pin", "--only", only]);
     for row in only.split(',') {
         assert!(
             text.lines().any(|line| line.split_whitespace().next() == Some(row)),
@@ -70,14 +66,10 @@ fn an_api_server_is_measured_and_gone_afterwards() {
 
 #[test]
 fn a_small_cluster_is_measured_and_drawn() {
-    harness::isolate().unwrap();
     let dir = tempfile::tempdir().unwrap();
     let picture = dir.path().join("scale.svg");
-    let mut command = bench();
-    command.args(["scale", "--quick", "--no-peer", "--picture"]).arg(&picture).env("TMPDIR", dir.path());
-    let output = command.output().unwrap();
-    let (text, error) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    assert!(output.status.success(), "{text}{error}");
+    let text =
+        measure(dir.path(), &["scale", "--quick", "--no-peer", "--picture", picture.to_str().unwrap()]);
     let rows: Vec<_> = text.lines().filter(|line| line.trim_start().starts_with('X')).collect();
     assert!(
         rows.len() > 10 && rows.iter().all(|row| !row.split_whitespace().any(|cell| cell == "-")),

@@ -13,51 +13,41 @@ use harness::{
 };
 use rustix::process::{Pid, Signal, kill_process};
 
-fn run(name: &str) -> anyhow::Result<String> {
+fn check(name: &str, expect: &str) -> anyhow::Result<()> {
     isolate()?;
-    output(&mut Command::new(binary(&format!("examples/{name}"))?))
+    let said = output(&mut Command::new(binary(&format!("examples/{name}"))?))?;
+    ensure!(said.contains(expect), "{said}");
+    Ok(())
 }
 
 #[test]
 fn a_store_of_three_members_is_embedded_and_watched() -> anyhow::Result<()> {
-    let said = run("embedded_store")?;
-    ensure!(said.contains("saw fruit/plum = blue"), "{said}");
-    Ok(())
+    check("embedded_store", "saw fruit/plum = blue")
 }
 
 #[test]
 fn a_control_plane_is_embedded_and_makes_pods() -> anyhow::Result<()> {
-    let said = run("embedded_control_plane")?;
-    ensure!(said.contains("one ReplicaSet and three Pods"), "{said}");
-    Ok(())
+    check("embedded_control_plane", "one ReplicaSet and three Pods")
 }
 
 #[test]
 fn an_operator_reconciles_its_own_kind() -> anyhow::Result<()> {
-    let said = run("operator")?;
-    ensure!(said.contains("went with its Greeting"), "{said}");
-    Ok(())
+    check("operator", "went with its Greeting")
 }
 
 #[test]
 fn an_admission_plugin_changes_and_refuses() -> anyhow::Result<()> {
-    let said = run("admission_plugin")?;
-    ensure!(said.contains("remove the label protected first"), "{said}");
-    Ok(())
+    check("admission_plugin", "remove the label protected first")
 }
 
 #[test]
 fn a_scheduler_plugin_places_pods() -> anyhow::Result<()> {
-    let said = run("scheduler_plugin")?;
-    ensure!(said.contains("on the cheapest node"), "{said}");
-    Ok(())
+    check("scheduler_plugin", "on the cheapest node")
 }
 
 #[test]
 fn a_replicated_service_survives_its_leader() -> anyhow::Result<()> {
-    let said = run("replicated_service")?;
-    ensure!(said.contains("went on with"), "{said}");
-    Ok(())
+    check("replicated_service", "went on with")
 }
 
 #[test]
