@@ -36,6 +36,19 @@ pub struct Row<F> {
     pub floor: Option<f64>,
 }
 
+impl<F> Row<F> {
+    /// A row without a floor.
+    pub const fn new(
+        figure: F,
+        target: &'static str,
+        what: &'static str,
+        unit: &'static str,
+        goal: Goal,
+    ) -> Self {
+        Self { figure, target, what, unit, goal, floor: None }
+    }
+}
+
 /// Figures by program (ours first), one for each round.
 #[derive(Debug)]
 pub struct Figures<F> {

@@ -57,15 +57,11 @@ enum Figure {
     Anonymous,
 }
 
-const fn row(figure: Figure, what: &'static str, unit: &'static str, ratio_max: f64) -> Row<Figure> {
-    Row { figure, target: "", what, unit, goal: Goal::AtMost(ratio_max), floor: None }
-}
-
 const ROWS: [Row<Figure>; 4] = [
-    row(Figure::Start, "start until an object is created and read", "ms", 0.1),
-    row(Figure::Resident, "resident memory then", "MB", 0.2),
-    row(Figure::Settled, "resident memory 2 s later", "MB", 0.2),
-    row(Figure::Anonymous, "of that, not pages of files", "MB", 0.2),
+    Row::new(Figure::Start, "", "start until an object is created and read", "ms", Goal::AtMost(0.1)),
+    Row::new(Figure::Resident, "", "resident memory then", "MB", Goal::AtMost(0.2)),
+    Row::new(Figure::Settled, "", "resident memory 2 s later", "MB", Goal::AtMost(0.2)),
+    Row::new(Figure::Anonymous, "", "of that, not pages of files", "MB", Goal::AtMost(0.2)),
 ];
 
 /// Runs the program.

@@ -55,31 +55,10 @@ const BURST_ALONE: u64 = 8;
 const PAIR_INTERVAL: Duration = Duration::from_millis(250);
 
 const ROWS: [Row<usize>; 4] = [
-    Row {
-        figure: 0,
-        target: "O1",
-        what: "more idle memory",
-        unit: "MB",
-        goal: Goal::OwnAtMost(30.0),
-        floor: None,
-    },
-    Row {
-        figure: 1,
-        target: "O2",
-        what: "more idle CPU",
-        unit: "%",
-        goal: Goal::OwnAtMost(1.0),
-        floor: None,
-    },
-    Row { figure: 2, target: "O3", what: "CPU per write", unit: "us", goal: Goal::AtMost(1.05), floor: None },
-    Row {
-        figure: 3,
-        target: "O4",
-        what: "median write of one client",
-        unit: "us",
-        goal: Goal::AtMost(1.05),
-        floor: None,
-    },
+    Row::new(0, "O1", "more idle memory", "MB", Goal::OwnAtMost(30.0)),
+    Row::new(1, "O2", "more idle CPU", "%", Goal::OwnAtMost(1.0)),
+    Row::new(2, "O3", "CPU per write", "us", Goal::AtMost(1.05)),
+    Row::new(3, "O4", "median write of one client", "us", Goal::AtMost(1.05)),
 ];
 
 /// Runs the program.

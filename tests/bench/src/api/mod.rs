@@ -138,7 +138,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         }
         eprintln!("round {} of {rounds} is done", round + 1);
     }
-    println!("{}", figures::table(&figures, programs.get(1).map(|_| "peer")));
+    println!("{}", figures.table_of(programs.get(1).map(|_| "peer"), &figures::ROWS));
     println!(
         "  {} Pods, {} watchers, 10 connections with 10 requests each; medians of the rounds",
         plan.pods, plan.watchers

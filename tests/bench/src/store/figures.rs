@@ -64,22 +64,6 @@ pub enum Figure {
     Crowd,
 }
 
-/// The floor a figure is printed beside.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Floor {
-    None,
-    /// A call that does nothing, by as many clients.
-    Call,
-    /// The same by as many clients as reads have.
-    Read,
-    /// A message of a stream that is sent back.
-    KeepAlive,
-    /// An event that was made before.
-    Event,
-    /// A call that does nothing, and a sync, for the only client.
-    Alone,
-}
-
 /// Floors of a run.
 #[derive(Clone, Copy, Debug)]
 pub struct Floors {
@@ -95,73 +79,40 @@ pub struct Floors {
     pub alone_ms: f64,
 }
 
-impl Figure {
-    /// All, in the order of the table.
-    pub const ALL: [Self; 27] = [
-        Self::PutCpu,
-        Self::PutRate,
-        Self::ForeignPutRate,
-        Self::PutAlone,
-        Self::Syncs,
-        Self::Durability,
-        Self::LinearizableCpu,
-        Self::SerializableCpu,
-        Self::ReadParity,
-        Self::TxnCpu,
-        Self::InProcessTxnCpu,
-        Self::WatchCpu,
-        Self::WatchDelay,
-        Self::WatcherBytes,
-        Self::DataMemory,
-        Self::IdleMemory,
-        Self::FirstRead,
-        Self::Restart,
-        Self::KeepAliveCpu,
-        Self::Expiry,
-        Self::LargeData,
-        Self::LargeMemory,
-        Self::WriteAmplification,
-        Self::RangeMemory,
-        Self::ThreePutRate,
-        Self::ThreePutCpu,
-        Self::Crowd,
-    ];
-
-    /// Target, what is measured, unit, goal, floor.
-    const fn spec(self) -> (&'static str, &'static str, &'static str, Goal, Floor) {
-        use Goal::{AtLeast, AtMost, OwnAtLeast, OwnAtMost};
-        match self {
-            Self::PutCpu => ("S1", "CPU per put, 1000 clients", "us", AtMost(0.45), Floor::Call),
-            Self::PutRate => ("S2", "puts, 1000 clients", "/s", AtLeast(2.2), Floor::None),
-            Self::ForeignPutRate => ("S3", "puts by etcd's own tool", "/s", AtLeast(1.7), Floor::None),
-            Self::PutAlone => ("S4", "put p50, 1 client", "ms", AtMost(0.5), Floor::Alone),
-            Self::Syncs => ("S5", "syncs per 1000 puts, 1000 clients", "", OwnAtMost(20.0), Floor::None),
-            Self::Durability => ("S5", "puts on disk by puts in memory", "", OwnAtLeast(0.8), Floor::None),
-            Self::LinearizableCpu => ("S6", "CPU per linearizable read", "us", AtMost(0.6), Floor::Read),
-            Self::SerializableCpu => ("S6", "CPU per serializable read", "us", AtMost(0.6), Floor::Read),
-            Self::ReadParity => ("S6", "linearizable by serializable", "", OwnAtLeast(0.85), Floor::None),
-            Self::TxnCpu => ("S7", "CPU per Kubernetes-shaped txn", "us", AtMost(0.4), Floor::Call),
-            Self::InProcessTxnCpu => ("S7", "the same by the handle", "us", AtMost(0.15), Floor::None),
-            Self::WatchCpu => ("S8", "CPU per delivered event", "us", AtMost(0.3), Floor::Event),
-            Self::WatchDelay => ("S8", "p99 from put to delivery", "ms", AtMost(0.5), Floor::None),
-            Self::WatcherBytes => ("S9", "memory per watcher", "B", AtMost(0.25), Floor::None),
-            Self::DataMemory => ("S10", "memory with the data set", "MB", AtMost(0.6), Floor::None),
-            Self::IdleMemory => ("S11", "memory when idle", "MB", AtMost(0.5), Floor::None),
-            Self::FirstRead => ("S11", "start to first read", "ms", AtMost(0.1), Floor::None),
-            Self::Restart => ("S11", "kill -9 to first read, data set", "ms", AtMost(0.3), Floor::None),
-            Self::KeepAliveCpu => ("S12", "CPU per keep-alive", "us", AtMost(0.4), Floor::KeepAlive),
-            Self::Expiry => ("S12", "put p99 while leases expire/before", "", OwnAtMost(2.0), Floor::None),
-            Self::LargeData => ("S13", "put p99 large/small data set", "", OwnAtMost(1.5), Floor::None),
-            Self::LargeMemory => {
-                ("S13", "memory with the large data set", "MB", OwnAtMost(1000.0), Floor::None)
-            }
-            Self::WriteAmplification => ("S14", "bytes written per user byte", "", AtMost(0.6), Floor::None),
-            Self::RangeMemory => ("S15", "memory by a range of everything", "MB", AtMost(0.1), Floor::None),
-            Self::ThreePutRate => ("S16", "puts on 3 members", "/s", AtLeast(2.0), Floor::None),
-            Self::ThreePutCpu => ("S16", "CPU per put, 3 members summed", "us", AtMost(0.45), Floor::Call),
-            Self::Crowd => ("S17", "puts, 16000 by 1000 clients", "", OwnAtLeast(0.8), Floor::None),
-        }
-    }
+/// Figure, target, what is measured, unit, goal and floor, in the order of the table.
+fn rows(floors: Floors) -> [Row<Figure>; 27] {
+    use Goal::{AtLeast, AtMost, OwnAtLeast, OwnAtMost};
+    let Floors { call_us, read_us, keep_alive_us, event_us, alone_ms } = floors;
+    [
+        (Figure::PutCpu, "S1", "CPU per put, 1000 clients", "us", AtMost(0.45), Some(call_us)),
+        (Figure::PutRate, "S2", "puts, 1000 clients", "/s", AtLeast(2.2), None),
+        (Figure::ForeignPutRate, "S3", "puts by etcd's own tool", "/s", AtLeast(1.7), None),
+        (Figure::PutAlone, "S4", "put p50, 1 client", "ms", AtMost(0.5), Some(alone_ms)),
+        (Figure::Syncs, "S5", "syncs per 1000 puts, 1000 clients", "", OwnAtMost(20.0), None),
+        (Figure::Durability, "S5", "puts on disk by puts in memory", "", OwnAtLeast(0.8), None),
+        (Figure::LinearizableCpu, "S6", "CPU per linearizable read", "us", AtMost(0.6), Some(read_us)),
+        (Figure::SerializableCpu, "S6", "CPU per serializable read", "us", AtMost(0.6), Some(read_us)),
+        (Figure::ReadParity, "S6", "linearizable by serializable", "", OwnAtLeast(0.85), None),
+        (Figure::TxnCpu, "S7", "CPU per Kubernetes-shaped txn", "us", AtMost(0.4), Some(call_us)),
+        (Figure::InProcessTxnCpu, "S7", "the same by the handle", "us", AtMost(0.15), None),
+        (Figure::WatchCpu, "S8", "CPU per delivered event", "us", AtMost(0.3), Some(event_us)),
+        (Figure::WatchDelay, "S8", "p99 from put to delivery", "ms", AtMost(0.5), None),
+        (Figure::WatcherBytes, "S9", "memory per watcher", "B", AtMost(0.25), None),
+        (Figure::DataMemory, "S10", "memory with the data set", "MB", AtMost(0.6), None),
+        (Figure::IdleMemory, "S11", "memory when idle", "MB", AtMost(0.5), None),
+        (Figure::FirstRead, "S11", "start to first read", "ms", AtMost(0.1), None),
+        (Figure::Restart, "S11", "kill -9 to first read, data set", "ms", AtMost(0.3), None),
+        (Figure::KeepAliveCpu, "S12", "CPU per keep-alive", "us", AtMost(0.4), Some(keep_alive_us)),
+        (Figure::Expiry, "S12", "put p99 while leases expire/before", "", OwnAtMost(2.0), None),
+        (Figure::LargeData, "S13", "put p99 large/small data set", "", OwnAtMost(1.5), None),
+        (Figure::LargeMemory, "S13", "memory with the large data set", "MB", OwnAtMost(1000.0), None),
+        (Figure::WriteAmplification, "S14", "bytes written per user byte", "", AtMost(0.6), None),
+        (Figure::RangeMemory, "S15", "memory by a range of everything", "MB", AtMost(0.1), None),
+        (Figure::ThreePutRate, "S16", "puts on 3 members", "/s", AtLeast(2.0), None),
+        (Figure::ThreePutCpu, "S16", "CPU per put, 3 members summed", "us", AtMost(0.45), Some(call_us)),
+        (Figure::Crowd, "S17", "puts, 16000 by 1000 clients", "", OwnAtLeast(0.8), None),
+    ]
+    .map(|(figure, target, what, unit, goal, floor)| Row { figure, target, what, unit, goal, floor })
 }
 
 /// The figures of the store.
@@ -170,19 +121,7 @@ pub type Figures = crate::figures::Figures<Figure>;
 impl Figures {
     /// The table, with a peer's column where there is one.
     pub fn table(&self, peer: Option<&str>, floors: Floors) -> Table {
-        let rows = Figure::ALL.map(|figure| {
-            let (target, what, unit, goal, floor) = figure.spec();
-            let floor = match floor {
-                Floor::None => None,
-                Floor::Call => Some(floors.call_us),
-                Floor::Read => Some(floors.read_us),
-                Floor::KeepAlive => Some(floors.keep_alive_us),
-                Floor::Event => Some(floors.event_us),
-                Floor::Alone => Some(floors.alone_ms),
-            };
-            Row { figure, target, what, unit, goal, floor }
-        });
-        self.table_of(peer, &rows)
+        self.table_of(peer, &rows(floors))
     }
 }
 
@@ -220,8 +159,9 @@ mod tests {
 
     #[test]
     fn every_figure_is_in_the_table_once() {
-        let all: std::collections::BTreeSet<Figure> = Figure::ALL.into_iter().collect();
-        assert_eq!(all.len(), Figure::ALL.len());
-        assert!(Figure::ALL.is_sorted());
+        let listed = rows(FLOORS).map(|row| row.figure);
+        let all: std::collections::BTreeSet<Figure> = listed.into_iter().collect();
+        assert_eq!(all.len(), listed.len());
+        assert!(listed.is_sorted());
     }
 }
