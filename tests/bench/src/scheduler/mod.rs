@@ -125,7 +125,7 @@ async fn measure(
 
     let path = format!("/api/v1/namespaces/{MEASURED}/pods");
     let (pods, mut watch) = (workload.measured(nodes), Watch::open(&stage.connection, &path).await?);
-    let (count, before, begin) = (pods.len(), settled(scheduler.pid()).await?, Instant::now());
+    let (count, before, begin) = (pods.len(), settled(scheduler.id()).await?, Instant::now());
     let bound = async {
         let mut names = std::collections::HashSet::new();
         while names.len() < count {
@@ -137,7 +137,7 @@ async fn measure(
         anyhow::Ok(begin.elapsed())
     };
     let ((), elapsed) = tokio::try_join!(stage.create(&path, pods), bound)?;
-    let cpu = settled(scheduler.pid()).await? - before;
+    let cpu = settled(scheduler.id()).await? - before;
     let events = stage.list(&format!("/api/v1/namespaces/{MEASURED}/events")).await?.len();
     let count = count as f64;
     Ok(Figures {

@@ -1,16 +1,16 @@
 //! A server without scheduler and controllers, and the scheduler that is put beside it.
 
 use std::{
-    fs::File,
     net::TcpListener,
     path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
+    process::Command,
     time::Instant,
 };
 
 use anyhow::{Context, ensure};
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use harness::process::Process;
 use http::Method;
 use operations::pki::{self, Pki};
 use serde_json::{Value, json};
@@ -29,34 +29,12 @@ pub(super) enum Program {
     Peer(PathBuf),
 }
 
-/// A process that is killed when this is dropped.
-pub(super) struct Running(Child);
-
-impl Running {
-    fn start(command: &mut Command, log: &Path) -> anyhow::Result<Self> {
-        let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(File::create(log)?).spawn();
-        Ok(Self(child.with_context(|| format!("running {}", command.get_program().display()))?))
-    }
-
-    pub(super) fn pid(&self) -> u32 {
-        self.0.id()
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        // It may have ended by itself.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 /// The server. Its data goes with it.
 pub(super) struct Stage {
     pub(super) connection: Connection,
     pki: Pki,
     url: String,
-    _server: Running,
+    _server: Process,
     dir: tempfile::TempDir,
 }
 
@@ -69,8 +47,9 @@ impl Stage {
             "disabledAdmissionPlugins": ["ServiceAccount"]});
         let (config, log) =
             (write(dir.path(), "server.json", &options.to_string())?, dir.path().join("server.log"));
-        let mut server =
-            Running::start(Command::new(kontiki).args(["server", "--config"]).arg(config), &log)?;
+        let mut command = Command::new(kontiki);
+        command.args(["server", "--config"]).arg(config);
+        let mut server = Process::spawn(command, log.clone())?;
         let admin = pki.client("kontiki-bench", &["system:masters"])?;
         let tls = Tls::new(pki.ca().as_bytes(), admin.certificate.as_bytes(), admin.key.as_bytes())?;
         let (target, deadline) = (Target { address, tls: Some(tls) }, Instant::now() + CLUSTER_MAX);
@@ -81,7 +60,7 @@ impl Stage {
             {
                 break connection;
             }
-            let is_starting = server.0.try_wait()?.is_none() && Instant::now() < deadline;
+            let is_starting = !server.has_exited()? && Instant::now() < deadline;
             ensure!(is_starting, "the server does not start: {}", std::fs::read_to_string(&log)?);
             tokio::time::sleep(READY_POLL * 10).await;
         };
@@ -89,7 +68,7 @@ impl Stage {
     }
 
     /// Starts a scheduler. Both read the same KubeSchedulerConfiguration.
-    pub(super) fn schedule_with(&self, program: &Program, extenders: &[Value]) -> anyhow::Result<Running> {
+    pub(super) fn schedule_with(&self, program: &Program, extenders: &[Value]) -> anyhow::Result<Process> {
         let (dir, identity) = (self.dir.path(), self.pki.client("system:kube-scheduler", &[])?);
         let kubeconfig = pki::kubeconfig(self.pki.ca(), &identity, &[("bench".to_owned(), self.url.clone())]);
         let configuration = json!({
@@ -98,27 +77,19 @@ impl Stage {
             "leaderElection": {"leaderElect": false}, "extenders": extenders,
         });
         let configuration = write(dir, "scheduler.yaml", &configuration.to_string())?;
-        let log = dir.join("scheduler.log");
+        let (Program::Ours(path) | Program::Peer(path)) = program;
+        let mut command = Command::new(path);
         match program {
-            Program::Peer(path) => Running::start(
-                Command::new(path).args(["--secure-port=0", "--config"]).arg(configuration),
-                &log,
-            ),
-            Program::Ours(path) => {
+            Program::Peer(_) => command.args(["--secure-port=0", "--config"]).arg(configuration),
+            Program::Ours(_) => {
                 // A busy machine must not cost it its Lease, which the peer does not have either.
                 let options = json!({"name": "bench", "servers": [self.url], "schedulerConfig": configuration,
                     "ca": write(dir, "ca.crt", self.pki.ca())?, "key": write(dir, "scheduler.key", &identity.key)?,
                     "certificate": write(dir, "scheduler.crt", &identity.certificate)?, "cluster": {"leadershipS": 60}});
-                Running::start(
-                    Command::new(path).arg("--config").arg(write(
-                        dir,
-                        "scheduler.json",
-                        &options.to_string(),
-                    )?),
-                    &log,
-                )
+                command.arg("--config").arg(write(dir, "scheduler.json", &options.to_string())?)
             }
-        }
+        };
+        Process::spawn(command, dir.join("scheduler.log"))
     }
 
     /// Creates objects in a collection.
