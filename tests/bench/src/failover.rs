@@ -23,8 +23,7 @@ use crate::{
     grpc,
     limits::{ANSWER_MAX, CLUSTER_MAX, WRITE_EVERY, WRITE_MAX, WRITES_IN_FLIGHT_MAX},
     machine, process,
-    samples::{HEADINGS, Samples},
-    table::Table,
+    samples::{self, Samples},
     wire::Connection,
 };
 
@@ -69,16 +68,12 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         cluster.up(&[]).await?;
         back.push(begin.elapsed());
     }
-    let heading = format!("3 servers, {kills} kills of the leader");
-    let mut table = Table::new([&heading[..]].into_iter().chain(HEADINGS));
-    for (name, samples) in [
+    let rows = [
         ("kill to next write, Kubernetes API", &api.gaps),
         ("kill to next write, etcd API", &store.gaps),
         ("kontiki up brings it back", &back),
-    ] {
-        table.row([name.to_owned()].into_iter().chain(samples.cells()));
-    }
-    println!("{table}");
+    ];
+    println!("{}", samples::table(&format!("3 servers, {kills} kills of the leader"), rows));
     check(&cluster, &api, &store).await
 }
 

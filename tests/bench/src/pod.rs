@@ -1,6 +1,6 @@
 //! How long a pod takes from its creation until a watcher sees it running, its image being present.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
 use clap::Args;
@@ -10,8 +10,7 @@ use serde_json::json;
 use crate::{
     cluster::{self, Cluster, HELLO},
     machine,
-    samples::{HEADINGS, Samples},
-    table::Table,
+    samples::{self, Samples},
     watch::{Change, Watch},
     wire::Connection,
 };
@@ -30,15 +29,13 @@ pub struct Options {
 const PODS: &str = "/api/v1/namespaces/default/pods";
 
 /// When a watcher saw what, counted from before the request was sent.
-struct Life {
-    created: Duration,
-    scheduled: Duration,
-    running: Duration,
-    gone: Duration,
+#[derive(Default)]
+struct Latencies {
+    created: Samples,
+    scheduled: Samples,
+    running: Samples,
+    gone: Samples,
 }
-
-/// One of the durations.
-type Stage = fn(&Life) -> Duration;
 
 /// Runs the program.
 pub async fn run(options: Options) -> anyhow::Result<()> {
@@ -55,17 +52,28 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     cluster::wait_for_default_account(&connection).await?;
     let mut watch = Watch::open(&connection, PODS).await?;
     // The first pays for what all later ones find warm.
-    live(&connection, &mut watch, "bench-warm").await?;
+    live(&connection, &mut watch, "bench-warm", &mut Latencies::default()).await?;
     let pods = options.pods.unwrap_or(if options.quick { 3 } else { 50 });
-    let mut lives = Vec::with_capacity(pods);
+    let mut latencies = Latencies::default();
     for number in 0..pods {
-        lives.push(live(&connection, &mut watch, &format!("bench-{number}")).await?);
+        live(&connection, &mut watch, &format!("bench-{number}"), &mut latencies).await?;
     }
-    show(&lives);
+    let rows = [
+        ("create to acknowledged", &latencies.created),
+        ("create to bound, seen by a watcher", &latencies.scheduled),
+        ("create to Running, seen by a watcher", &latencies.running),
+        ("delete to gone (grace period 1 s)", &latencies.gone),
+    ];
+    println!("{}", samples::table(&format!("{pods} pods one after another, {HELLO}"), rows));
     Ok(())
 }
 
-async fn live(connection: &Connection, watch: &mut Watch, name: &str) -> anyhow::Result<Life> {
+async fn live(
+    connection: &Connection,
+    watch: &mut Watch,
+    name: &str,
+    out: &mut Latencies,
+) -> anyhow::Result<()> {
     let body = json!({
         "apiVersion": "v1", "kind": "Pod",
         "metadata": {"name": name},
@@ -78,32 +86,16 @@ async fn live(connection: &Connection, watch: &mut Watch, name: &str) -> anyhow:
     let of = |change: &Change| change.name() == name;
     let begin = Instant::now();
     connection.json(Method::POST, PODS, body).await?;
-    let created = begin.elapsed();
+    out.created.push(begin.elapsed());
     let is_bound = |change: &Change| of(change) && change.object["spec"]["nodeName"].is_string();
     watch.find(|change| is_bound(change).then_some(())).await?;
-    let scheduled = begin.elapsed();
+    out.scheduled.push(begin.elapsed());
     let is_running = |change: &Change| of(change) && change.object["status"]["phase"] == "Running";
     watch.find(|change| is_running(change).then_some(())).await?;
-    let running = begin.elapsed();
+    out.running.push(begin.elapsed());
     let begin = Instant::now();
     connection.json(Method::DELETE, &format!("{PODS}/{name}"), Bytes::new()).await?;
     watch.find(|change| (of(change) && change.kind == "DELETED").then_some(())).await?;
-    Ok(Life { created, scheduled, running, gone: begin.elapsed() })
-}
-
-fn show(lives: &[Life]) {
-    let heading = format!("{} pods one after another, {HELLO}", lives.len());
-    let mut table = Table::new([&heading[..]].into_iter().chain(HEADINGS));
-    let rows: [(&str, Stage); 4] = [
-        ("create to acknowledged", |life| life.created),
-        ("create to bound, seen by a watcher", |life| life.scheduled),
-        ("create to Running, seen by a watcher", |life| life.running),
-        ("delete to gone (grace period 1 s)", |life| life.gone),
-    ];
-    for (name, of) in rows {
-        let mut samples = Samples::default();
-        lives.iter().for_each(|life| samples.push(of(life)));
-        table.row([name.to_owned()].into_iter().chain(samples.cells()));
-    }
-    println!("{table}");
+    out.gone.push(begin.elapsed());
+    Ok(())
 }

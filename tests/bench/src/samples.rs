@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use crate::table::Table;
+
 /// Samples in the order they were taken.
 #[derive(Clone, Debug, Default)]
 pub struct Samples(Vec<Duration>);
@@ -34,15 +36,17 @@ impl Samples {
         let rank = (part * sorted.len() as f64).ceil() as usize;
         sorted.get(rank.saturating_sub(1)).copied().unwrap_or_default()
     }
-
-    /// Cells of a table: minimum, median, 99th percentile, maximum, in milliseconds.
-    pub fn cells(&self) -> [String; 4] {
-        [0.0, 0.5, 0.99, 1.0].map(|part| millis(self.quantile(part)))
-    }
 }
 
-/// Headings for [`Samples::cells`].
-pub const HEADINGS: [&str; 4] = ["min ms", "median ms", "p99 ms", "max ms"];
+/// A table with the minimum, median, 99th percentile and maximum of each row, in milliseconds.
+pub fn table<'a>(heading: &str, rows: impl IntoIterator<Item = (&'a str, &'a Samples)>) -> Table {
+    let mut table = Table::new([heading, "min ms", "median ms", "p99 ms", "max ms"]);
+    for (name, samples) in rows {
+        let cells = [0.0, 0.5, 0.99, 1.0].map(|part| millis(samples.quantile(part)));
+        table.row([name.to_owned()].into_iter().chain(cells));
+    }
+    table
+}
 
 /// Milliseconds with as many decimals as mean something.
 pub fn millis(duration: Duration) -> String {

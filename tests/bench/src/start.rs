@@ -15,7 +15,7 @@ use crate::{
     cluster::{self, Cluster},
     limits::{CLUSTER_MAX, READY_POLL},
     machine, process,
-    samples::{HEADINGS, Samples, number},
+    samples::{self, Samples, number},
     table::Table,
     watch::Watch,
     wire::{Connection, Target},
@@ -125,17 +125,13 @@ fn is_ready(node: &Value) -> bool {
 }
 
 fn show_starts(figures: &Figures, runs: usize) {
-    let mut table =
-        Table::new([&format!("from an empty directory, {runs} runs")[..]].into_iter().chain(HEADINGS));
     let rows = [
         ("kontiki up to /readyz", &figures.readyz),
         ("kontiki up to Node Ready", &figures.node),
         ("kontiki up returns", &figures.up),
     ];
-    for (name, samples) in rows.into_iter().filter(|(_, samples)| !samples.is_empty()) {
-        table.row([name.to_owned()].into_iter().chain(samples.cells()));
-    }
-    println!("{table}");
+    let measured = rows.into_iter().filter(|(_, samples)| !samples.is_empty());
+    println!("{}", samples::table(&format!("from an empty directory, {runs} runs"), measured));
 }
 
 async fn show_idle(cluster: &Cluster, settle: u64, idle: Duration) -> anyhow::Result<()> {
