@@ -8,11 +8,6 @@ use store::machine::Machine;
 
 use crate::machine;
 
-/// An image as a restore reads it.
-pub fn image(bytes: &[u8]) {
-    store::fuzzing::image(bytes);
-}
-
 /// The image of a state that somebody meant.
 pub fn image_seeds() -> Vec<Vec<u8>> {
     store::fuzzing::image_seeds(&state())
@@ -22,11 +17,6 @@ pub fn image_seeds() -> Vec<Vec<u8>> {
 pub fn manifest(bytes: &[u8]) {
     let directory = tempfile::tempdir().expect("there is a place for temporary files");
     store::fuzzing::manifest(bytes, directory.path());
-}
-
-/// Manifests of few files, and of files elsewhere.
-pub fn manifest_seeds() -> Vec<Vec<u8>> {
-    store::fuzzing::manifest_seeds()
 }
 
 /// The files of an image that a peer has sent, taken in by the engine and opened as the state: it may refuse, and must say so.

@@ -42,21 +42,28 @@ pub struct Target {
 
 /// All targets.
 pub const TARGETS: &[Target] = &[
-    Target { name: "peer-frame", run: wire::peer_frame, seeds: wire::peer_frame_seeds },
-    Target { name: "client-request", run: wire::client_request, seeds: wire::client_request_seeds },
+    // A frame of a peer, taken through every conversion before it reaches the consensus.
+    Target { name: "peer-frame", run: raft::fuzzing::peer_frame, seeds: raft::fuzzing::peer_frame_seeds },
+    // A request of an etcd client, taken through conversion and validation.
+    Target { name: "client-request", run: store::fuzzing::request, seeds: wire::client_request_seeds },
     Target { name: "service", run: service::run, seeds: service::seeds },
     Target { name: "token", run: wire::token, seeds: wire::token_seeds },
-    Target { name: "certificate", run: wire::certificate, seeds: wire::certificate_seeds },
-    Target { name: "acquaintances", run: wire::acquaintances, seeds: wire::acquaintances_seeds },
+    // A certificate that a client shows: whose it is. Its signature was looked at before.
+    Target { name: "certificate", run: store::fuzzing::certificate, seeds: wire::certificate_seeds },
+    // Whom a peer says that it has met.
+    Target { name: "acquaintances", run: raft::fuzzing::incarnations, seeds: wire::acquaintances_seeds },
     Target { name: "snapshot-stream", run: snapshot::stream, seeds: snapshot::seeds },
-    Target { name: "log-record", run: records::log_record, seeds: records::log_record_seeds },
-    Target { name: "log-segment", run: records::log_segment, seeds: records::log_segment_seeds },
+    // A sealed entry, a vote, a position and an owner, as the log holds them.
+    Target { name: "log-record", run: raft::fuzzing::log_record, seeds: raft::fuzzing::log_record_seeds },
+    // A segment of the log, opened as a start opens it.
+    Target { name: "log-segment", run: raft::fuzzing::log_segment, seeds: raft::fuzzing::log_segment_seeds },
     Target { name: "command", run: records::command, seeds: records::command_seeds },
     Target { name: "state-record", run: records::state_record, seeds: records::state_record_seeds },
     Target { name: "state-content", run: content::run, seeds: content::seeds },
-    Target { name: "image", run: backup::image, seeds: backup::image_seeds },
+    // An image as a restore reads it.
+    Target { name: "image", run: store::fuzzing::image, seeds: backup::image_seeds },
     Target { name: "engine-image", run: backup::engine_image, seeds: backup::engine_image_seeds },
-    Target { name: "backup-manifest", run: backup::manifest, seeds: backup::manifest_seeds },
+    Target { name: "backup-manifest", run: backup::manifest, seeds: store::fuzzing::manifest_seeds },
     Target { name: "etcd-snapshot", run: store::fuzzing::etcd::run, seeds: store::fuzzing::etcd::seeds },
     Target { name: "settings", run: settings::run, seeds: settings::seeds },
     Target { name: "machine", run: machine::run, seeds: machine::seeds },

@@ -1,4 +1,4 @@
-//! Records on the disk: the log's, the commands in it, and the tables of the state.
+//! Records on the disk: the commands in the log, and the tables of the state.
 
 use bytes::Bytes;
 use store::auth::password::{self, Hashed};
@@ -10,26 +10,6 @@ use store_client::{
     Compare, KeyRange, KeyValue, LeaseId, Op, OpResult, Order, Range, RangeResult, Revision, Target, Txn,
     TxnResult,
 };
-
-/// A sealed entry, a vote, a position and an owner, as the log holds them.
-pub fn log_record(bytes: &[u8]) {
-    raft::fuzzing::log_record(bytes);
-}
-
-/// One of each.
-pub fn log_record_seeds() -> Vec<Vec<u8>> {
-    raft::fuzzing::log_record_seeds()
-}
-
-/// A segment of the log, opened as a start opens it.
-pub fn log_segment(bytes: &[u8]) {
-    raft::fuzzing::log_segment(bytes);
-}
-
-/// Whole logs.
-pub fn log_segment_seeds() -> Vec<Vec<u8>> {
-    raft::fuzzing::log_segment_seeds()
-}
 
 /// A command as it stands in the log, or an answer to one as it crosses the wire.
 pub fn command(bytes: &[u8]) {

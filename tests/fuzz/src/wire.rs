@@ -1,4 +1,4 @@
-//! What crosses the network: frames of peers, requests of clients and the tokens they show. The first byte of an input picks the kind.
+//! What crosses the network: requests of clients and the tokens they show. The first byte of an input picks the kind.
 
 use std::sync::LazyLock;
 
@@ -8,22 +8,7 @@ use proto::etcd::etcdserverpb as pb;
 use store::auth::jwt::{Settings, Signer};
 use store::auth::token;
 
-/// A frame of a peer, taken through every conversion before it reaches the consensus.
-pub fn peer_frame(bytes: &[u8]) {
-    raft::fuzzing::peer_frame(bytes);
-}
-
-/// One of each kind.
-pub fn peer_frame_seeds() -> Vec<Vec<u8>> {
-    raft::fuzzing::peer_frame_seeds()
-}
-
-/// A request of an etcd client, taken through conversion and validation.
-pub fn client_request(bytes: &[u8]) {
-    store::fuzzing::request(bytes);
-}
-
-/// One of each kind.
+/// One client request of each kind.
 pub fn client_request_seeds() -> Vec<Vec<u8>> {
     let (key, range_end) = (Bytes::from_static(b"a"), Bytes::from_static(b"b"));
     let range = pb::RangeRequest {
@@ -89,22 +74,12 @@ pub fn token_seeds() -> Vec<Vec<u8>> {
     [token::text("abcdefghijklmnop", 42), signed].map(String::into_bytes).into()
 }
 
-/// A certificate that a client shows: whose it is. Its signature was looked at before.
-pub fn certificate(bytes: &[u8]) {
-    store::fuzzing::certificate(bytes);
-}
-
-/// One with a common name, and one without.
+/// A certificate with a common name, and one without.
 pub fn certificate_seeds() -> Vec<Vec<u8>> {
     vec![include_bytes!("certificates/ann.der").into(), include_bytes!("certificates/nobody.der").into()]
 }
 
-/// Whom a peer says that it has met.
-pub fn acquaintances(bytes: &[u8]) {
-    raft::fuzzing::incarnations(bytes);
-}
-
-/// Some.
+/// Lists of the incarnations that a peer has met.
 pub fn acquaintances_seeds() -> Vec<Vec<u8>> {
     vec![b"2 2b,3 ffffffffffffffff,a5 0".to_vec(), Vec::new()]
 }
