@@ -3,11 +3,8 @@
 use std::{sync::LazyLock, time::Duration};
 
 use bytes::Bytes;
-use proto::etcd::etcdserverpb::{
-    Compare, PutRequest, RangeRequest, RequestOp, TxnRequest,
-    compare::{CompareResult, CompareTarget, TargetUnion},
-    request_op,
-};
+use harness::store_load::requests::swap;
+use proto::etcd::etcdserverpb::{PutRequest, RangeRequest};
 use rand::{RngCore, SeedableRng, rngs::StdRng};
 
 use crate::{
@@ -82,28 +79,10 @@ pub async fn txn(
     let connections = &connect(targets, clients).await?;
     let txn = |client: usize, number: u64| {
         let key = Bytes::from([b"k".as_slice(), &(number / 2).to_be_bytes()].concat());
-        let frame = grpc::frame(&create(key, value(number, VALUE_BYTES)));
+        let frame = grpc::frame(&swap(key, 0, value(number, VALUE_BYTES)));
         async move { grpc::call(&connections[client % connections.len()], grpc::TXN, frame).await.map(drop) }
     };
     load::run(servers, clients, Until::Elapsed(limit), txn).await
-}
-
-fn create(key: Bytes, value: Bytes) -> TxnRequest {
-    let compare = Compare {
-        result: CompareResult::Equal.into(),
-        target: CompareTarget::Mod.into(),
-        key: key.clone(),
-        target_union: Some(TargetUnion::ModRevision(0)),
-        ..Compare::default()
-    };
-    let put = PutRequest { key: key.clone(), value, ..PutRequest::default() };
-    let get = RangeRequest { key, ..RangeRequest::default() };
-    let op = |request| vec![RequestOp { request: Some(request) }];
-    TxnRequest {
-        compare: vec![compare],
-        success: op(request_op::Request::RequestPut(put)),
-        failure: op(request_op::Request::RequestRange(get)),
-    }
 }
 
 /// Connections that clients share, spread over all members.

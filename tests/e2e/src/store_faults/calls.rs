@@ -13,6 +13,7 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::store_faults::cluster::Cluster;
 use crate::store_faults::limits::{CALL, POLL, READY};
+use harness::store_load::requests;
 use harness::store_load::workload::PREFIX;
 
 impl Cluster {
@@ -100,15 +101,9 @@ impl Cluster {
 
     /// Whether a member takes writes; the write changes nothing, not even the revision.
     pub async fn try_write(&self, at: usize, bytes: usize) -> Result<(), tonic::Status> {
-        let never = pb::Compare {
-            key: "never".into(),
-            result: pb::compare::CompareResult::Greater.into(),
-            target: pb::compare::CompareTarget::Version.into(),
-            target_union: Some(pb::compare::TargetUnion::Version(1)),
-            ..Default::default()
-        };
-        let put = pb::PutRequest { key: "never".into(), value: vec![0; bytes].into(), ..Default::default() };
-        let put = pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) };
+        let version = requests::equals("never".into(), pb::compare::TargetUnion::Version(1));
+        let never = pb::Compare { result: pb::compare::CompareResult::Greater.into(), ..version };
+        let put = requests::put("never".into(), vec![0; bytes].into());
         let txn = pb::TxnRequest { compare: vec![never], success: vec![put], failure: vec![] };
         self.kv(at).txn(txn).await.map(drop)
     }

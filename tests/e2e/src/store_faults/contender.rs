@@ -22,6 +22,7 @@ use tonic::transport::Channel;
 use crate::store_faults::limits::{
     AFTER_FAILURE, CALL, GUARDED_WRITES, LOCK_PATIENCE, LOCK_TTL, SILENT_EVERY, THINK, ZOMBIE,
 };
+use harness::store_load::requests::{equals, put};
 use harness::store_load::workload::Record;
 
 /// The lock; its queue is made of the keys below it.
@@ -225,12 +226,10 @@ impl Contender {
     /// Writes what only a holder may write; whether it was written.
     async fn write(&self, key: &Bytes, token: i64, renewals: &Renewals) -> Result<bool, Status> {
         let compare = match self.guards {
-            Guards::Checked => vec![lives(key, token)],
+            Guards::Checked => vec![equals(key.clone(), pb::compare::TargetUnion::CreateRevision(token))],
             Guards::Trusted => vec![],
         };
-        let put =
-            pb::PutRequest { key: GUARDED.into(), value: token.to_string().into(), ..Default::default() };
-        let success = vec![pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) }];
+        let success = vec![put(GUARDED.into(), token.to_string().into())];
         let txn = pb::TxnRequest { compare, success, failure: vec![] };
         let answer = timeout(CALL, KvClient::new(self.quick()).txn(txn)).await;
         let answer = answer.map_err(|_elapsed| Status::deadline_exceeded("no answer"))??.into_inner();
@@ -281,17 +280,6 @@ async fn renew_once(member: Channel, lease: i64) -> Result<i64, Status> {
     let mut answers = LeaseClient::new(member).lease_keep_alive(request).await?.into_inner();
     let answer = answers.message().await?;
     answer.map(|answer| answer.ttl).ok_or_else(|| Status::unavailable("the stream ended without an answer"))
-}
-
-/// True while the key lives that was created at that revision.
-fn lives(key: &Bytes, token: i64) -> pb::Compare {
-    pb::Compare {
-        key: key.clone(),
-        result: pb::compare::CompareResult::Equal.into(),
-        target: pb::compare::CompareTarget::Create.into(),
-        target_union: Some(pb::compare::TargetUnion::CreateRevision(token)),
-        ..Default::default()
-    }
 }
 
 fn seconds(count: i64) -> u64 {

@@ -17,7 +17,8 @@ use tonic::Status;
 use tonic::transport::Channel;
 
 use crate::store_faults::limits::{ACCOUNTS, AFTER_FAILURE, CALL, THINK};
-use harness::store_load::workload::Record;
+use harness::store_load::requests;
+use harness::store_load::workload::{Record, revision};
 
 /// What the keys of accounts begin with.
 pub const PREFIX: &str = "account/";
@@ -39,14 +40,11 @@ pub fn account(kv: &mvccpb::KeyValue) -> Option<(usize, Account)> {
 
 /// Writes an account.
 pub fn put(account: usize, balance: i64, writer: u64) -> pb::RequestOp {
-    let value = format!("{balance}/{writer}").into();
-    let put = pb::PutRequest { key: key(account), value, ..Default::default() };
-    pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) }
+    requests::put(key(account), format!("{balance}/{writer}").into())
 }
 
 fn get(account: usize) -> pb::RequestOp {
-    let get = pb::RangeRequest { key: key(account), ..Default::default() };
-    pb::RequestOp { request: Some(pb::request_op::Request::RequestRange(get)) }
+    requests::get(key(account))
 }
 
 /// What all tellers write down.
@@ -227,15 +225,5 @@ impl Teller {
 }
 
 fn unchanged(account: usize, revision: i64) -> pb::Compare {
-    pb::Compare {
-        key: key(account),
-        result: pb::compare::CompareResult::Equal.into(),
-        target: pb::compare::CompareTarget::Mod.into(),
-        target_union: Some(pb::compare::TargetUnion::ModRevision(revision)),
-        ..Default::default()
-    }
-}
-
-fn revision(header: Option<pb::ResponseHeader>) -> Result<i64, Status> {
-    header.map(|header| header.revision).ok_or_else(|| Status::internal("an answer without header"))
+    requests::equals(key(account), pb::compare::TargetUnion::ModRevision(revision))
 }

@@ -17,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 
 use crate::store_load::limits::{AFTER_FAILURE, CALL, KEYS, THINK};
+use crate::store_load::requests::swap;
 
 /// What all keys of the workload begin with.
 pub const PREFIX: &str = "w/";
@@ -187,14 +188,13 @@ impl Client {
             }
             Action::Get { key: number } => {
                 let serializable = self.reads == Reads::Serializable;
-                let answer = self.members[self.at]
-                    .range(pb::RangeRequest { serializable, ..get(number) })
-                    .await?
-                    .into_inner();
+                let request = pb::RangeRequest { key: key(number), serializable, ..Default::default() };
+                let answer = self.members[self.at].range(request).await?.into_inner();
                 self.held(number, answer.header, answer.kvs.first())
             }
             Action::Swap { key: number, expected, value } => {
-                let answer = self.members[self.at].txn(swap(number, expected, value)).await?.into_inner();
+                let request = swap(key(number), expected, value.to_string().into());
+                let answer = self.members[self.at].txn(request).await?.into_inner();
                 if answer.succeeded {
                     return self.changed(number, answer.header);
                 }
@@ -234,31 +234,11 @@ impl Client {
     }
 }
 
-fn revision(header: Option<pb::ResponseHeader>) -> Result<i64, tonic::Status> {
+/// The revision in the header of a response.
+pub fn revision(header: Option<pb::ResponseHeader>) -> Result<i64, tonic::Status> {
     header.map(|header| header.revision).ok_or_else(|| tonic::Status::internal("an answer without header"))
 }
 
 fn put(number: usize, value: u64) -> pb::PutRequest {
     pb::PutRequest { key: key(number), value: value.to_string().into(), ..Default::default() }
-}
-
-fn get(number: usize) -> pb::RangeRequest {
-    pb::RangeRequest { key: key(number), ..Default::default() }
-}
-
-fn swap(number: usize, expected: i64, value: u64) -> pb::TxnRequest {
-    use pb::compare::{CompareResult, CompareTarget, TargetUnion};
-    use pb::request_op::Request;
-    let op = |request| pb::RequestOp { request: Some(request) };
-    pb::TxnRequest {
-        compare: vec![pb::Compare {
-            key: key(number),
-            result: CompareResult::Equal.into(),
-            target: CompareTarget::Mod.into(),
-            target_union: Some(TargetUnion::ModRevision(expected)),
-            ..Default::default()
-        }],
-        success: vec![op(Request::RequestPut(put(number, value)))],
-        failure: vec![op(Request::RequestRange(get(number)))],
-    }
 }
