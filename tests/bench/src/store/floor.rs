@@ -10,7 +10,7 @@ use std::{
 use anyhow::Context;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
-use super::{CLIENTS, READ_CLIENTS, leases, watches, work};
+use super::{CLIENTS, READ_CLIENTS, figures::Floors, leases, watches, work};
 use crate::{
     limits::ANSWER_MAX,
     load::Load,
@@ -22,14 +22,8 @@ use crate::{
 
 /// The floors, and what is said of them.
 pub struct Floor {
-    /// Microseconds of CPU for a call that does nothing, by many clients.
-    pub call_us: f64,
-    /// The same for a read of a value that is at hand.
-    pub read_us: f64,
-    /// Microseconds of CPU for a message that is sent back.
-    pub keep_alive_us: f64,
-    /// Microseconds of CPU for an event that was made before and is sent to all who watch.
-    pub event_us: f64,
+    /// The floors that figures are compared with.
+    pub floors: Floors,
     /// Median of a call by the only client.
     pub alone: Duration,
     /// Median of a sync.
@@ -83,15 +77,15 @@ pub async fn measure(limit: Duration, pinned: bool) -> anyhow::Result<Floor> {
         millis(events.delays.quantile(0.99)),
         number(events.cpu_us),
     ]);
-    Ok(Floor {
+    let (alone, sync) = (alone.latencies.quantile(0.5), syncs.quantile(0.5));
+    let floors = Floors {
         call_us: crowd.server_us(),
         read_us: readers.server_us(),
         keep_alive_us: keep_alives.server_us(),
         event_us: events.cpu_us,
-        alone: alone.latencies.quantile(0.5),
-        sync: syncs.quantile(0.5),
-        table,
-    })
+        alone_ms: (alone + sync).as_secs_f64() * 1e3,
+    };
+    Ok(Floor { floors, alone, sync, table })
 }
 
 fn sync(limit: Duration) -> anyhow::Result<(Samples, Duration)> {

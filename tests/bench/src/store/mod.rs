@@ -31,7 +31,7 @@ use crate::{
     machine, process,
     samples::number,
 };
-use figures::{Figure, Figures, Floors};
+use figures::{Figure, Figures};
 pub use in_process::serve as serve_in_process;
 use members::{Members, Program};
 pub use nothing::serve as serve_no_op;
@@ -160,15 +160,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         eprintln!("round {} of {} is done", round + 1, plan.rounds);
     }
     let again = floor::measure(plan.limit, pinned).await?;
-    let alone_ms = (floor.alone + floor.sync).as_secs_f64() * 1e3;
-    let floors = Floors {
-        call_us: floor.call_us,
-        read_us: floor.read_us,
-        keep_alive_us: floor.keep_alive_us,
-        event_us: floor.event_us,
-        alone_ms,
-    };
-    println!("{}", figures.table(programs.get(1).map(|peer| peer.name), floors));
+    println!("{}", figures.table(programs.get(1).map(|peer| peer.name), floor.floors));
     for (target, reason) in figures.absent() {
         println!("  {target} is incomplete: {reason}");
     }
@@ -180,7 +172,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
 fn judge(busy: bool, before: &floor::Floor, after: &floor::Floor) {
     let of = |floor: &floor::Floor| {
         let (alone, sync) = (floor.alone.as_secs_f64(), floor.sync.as_secs_f64());
-        [floor.call_us, floor.read_us, floor.keep_alive_us, alone, sync]
+        [floor.floors.call_us, floor.floors.read_us, floor.floors.keep_alive_us, alone, sync]
     };
     let (before, after) = (of(before), of(after));
     // That of an event is the difference of two figures, and moves as both do.
