@@ -169,6 +169,7 @@ mod tests {
     /// A register: writes, and reads that say what they saw.
     struct Register;
 
+    #[derive(Clone, Copy)]
     enum Call {
         Write(u8),
         Read(u8),
@@ -191,17 +192,8 @@ mod tests {
     }
 
     fn check(history: &[(u64, Option<u64>, Call)], expected: Verdict) {
-        let history: Vec<_> = history
-            .iter()
-            .map(|(invoked, returned, call)| Timed {
-                invoked: *invoked,
-                returned: *returned,
-                call: match call {
-                    Call::Write(value) => Call::Write(*value),
-                    Call::Read(value) => Call::Read(*value),
-                },
-            })
-            .collect();
+        let history: Vec<_> =
+            history.iter().map(|&(invoked, returned, call)| Timed { invoked, returned, call }).collect();
         assert_eq!(super::check(&Register, &history, 10_000), expected);
     }
 

@@ -19,6 +19,7 @@ use test_support::{program, skip};
 const COMMAND_MAX: Duration = Duration::from_secs(20);
 
 /// One command of the script.
+#[derive(Clone)]
 struct Step {
     /// As it is written.
     line: String,
@@ -201,9 +202,7 @@ async fn compare(name: &str) {
     let (path, text) = script(name);
     let steps = steps(&text);
     let play = async |server: Running| {
-        let etcdctl = etcdctl.clone();
-        let steps: Vec<Step> =
-            steps.iter().map(|step| Step { line: step.line.clone(), input: step.input.clone() }).collect();
+        let (etcdctl, steps) = (etcdctl.clone(), steps.clone());
         let played = tokio::task::spawn_blocking(move || transcript(&etcdctl, &server, &steps));
         played.await.expect("every command ends")
     };
