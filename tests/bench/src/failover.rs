@@ -14,6 +14,7 @@ use anyhow::{Context, ensure};
 use bytes::Bytes;
 use clap::Args;
 use futures::{StreamExt as _, stream::FuturesUnordered};
+use harness::process::{Signal, signal};
 use http::Method;
 use proto::etcd::etcdserverpb::{PutRequest, PutResponse, RangeRequest, RangeResponse};
 use serde_json::{Value, json};
@@ -22,7 +23,7 @@ use crate::{
     cluster::{Cluster, Server},
     grpc,
     limits::{ANSWER_MAX, CLUSTER_MAX, WRITE_EVERY, WRITE_MAX, WRITES_IN_FLIGHT_MAX},
-    machine, process,
+    machine,
     samples::{self, Samples},
     wire::Connection,
 };
@@ -93,7 +94,7 @@ async fn kill_leader(
     let kill = async {
         tokio::time::sleep(BEFORE).await;
         killed.set(Some(Instant::now()));
-        process::kill(leader.pid.context("the leader runs")?)
+        signal(leader.pid.context("the leader runs")?, Signal::KILL)
     };
     let prefix = format!("round-{round}");
     let ((), (), ()) = tokio::try_join!(

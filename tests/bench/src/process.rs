@@ -3,10 +3,7 @@
 use std::{path::Path, process::Command, time::Duration};
 
 use anyhow::Context;
-use harness::{
-    kontiki,
-    process::{Signal, binary, signal},
-};
+use harness::{kontiki, process::binary};
 use nix::time::{clock_getcpuclockid, clock_gettime};
 use rustix::thread::{CpuSet, sched_setaffinity};
 
@@ -60,11 +57,6 @@ fn parse_memory(status: &str) -> Option<Memory> {
     })
 }
 
-/// Ends a process at once, as a crash would.
-pub fn kill(pid: u32) -> anyhow::Result<()> {
-    signal(pid, Signal::KILL)
-}
-
 /// Whether servers and generator can have a core each.
 pub fn can_pin() -> bool {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
@@ -115,11 +107,6 @@ fn parse_written(io: &str) -> Option<u64> {
 pub fn forget_peak(pid: u32) -> anyhow::Result<()> {
     let path = format!("/proc/{pid}/clear_refs");
     std::fs::write(&path, "5").with_context(|| format!("writing {path}"))
-}
-
-/// Asks a process to end, as Ctrl-C does.
-pub fn interrupt(pid: u32) -> anyhow::Result<()> {
-    signal(pid, Signal::INT)
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
+use harness::process::{Signal, signal};
 use http::{Method, header};
 use http_body_util::Full;
 use serde_json::{Value, json};
@@ -91,7 +92,7 @@ impl Node {
 
     /// Ends the agent as a crash would, and empties the node's nftables as a reboot would.
     pub async fn reset(&self) -> anyhow::Result<()> {
-        process::kill(self.agent().await?)?;
+        signal(self.agent().await?, Signal::KILL)?;
         until("the end of the agent", async || self.agent().await.is_err()).await?;
         let flushed = Command::new("ip")
             .args(["netns", "exec", &self.namespace, "nft", "flush", "ruleset"])

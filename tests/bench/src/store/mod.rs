@@ -25,6 +25,7 @@ use std::{
 
 use anyhow::Context;
 use clap::Args;
+use harness::process::{Signal, signal};
 
 use crate::{
     limits::{ANSWER_MAX, FLOOR_DRIFT_MAX},
@@ -319,7 +320,7 @@ async fn syncs(cluster: &Members, at: usize, limit: Duration, figures: &mut Figu
     command.args(["-p", &pid.to_string()]).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     let mut tracer = command.kill_on_drop(true).spawn()?;
     let load = work::put(&cluster.targets, &[pid], CLIENTS, limit).await?;
-    process::interrupt(tracer.id().context("strace has ended: may it trace?")?)?;
+    signal(tracer.id().context("strace has ended: may it trace?")?, Signal::INT)?;
     tokio::time::timeout(ANSWER_MAX, tracer.wait()).await.context("strace does not end")??;
     let calls = sync_calls(&std::fs::read_to_string(summary.path())?);
     if calls == 0 {
