@@ -108,6 +108,13 @@ pub fn signal(pid: u32, signal: Signal) -> anyhow::Result<()> {
     kill_process(target, signal).with_context(|| format!("sending {signal:?} to process {pid}"))
 }
 
+/// A size in `/proc/PID/status`, such as `VmRSS`, in KiB.
+pub fn memory_kib(pid: impl std::fmt::Display, field: &str) -> anyhow::Result<u64> {
+    let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
+    let size = status.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
+    Ok(size.with_context(|| format!("no {field}"))?.trim_end_matches("kB").trim().parse()?)
+}
+
 /// The name and the last lines of a log file.
 pub fn log_tail(path: &Path) -> String {
     let log = fs::read(path).unwrap_or_default();

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, fs, net::Ipv4Addr, path::Path};
 
-use harness::process::run;
+use harness::process::{memory_kib, run};
 
 use crate::cluster_faults::{
     cluster::{Cluster, Member, below, command_line, entries},
@@ -103,12 +103,9 @@ impl Usage {
     pub fn of(member: &Member) -> Self {
         let Some(pid) = member.pid() else { return Self::default() };
         let dir = Path::new("/proc").join(pid.as_raw_nonzero().to_string());
-        let status = fs::read_to_string(dir.join("status")).unwrap_or_default();
-        let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:"));
-        let kib = line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok());
         Self {
             descriptors: entries(&dir.join("fd")).len() as u64,
-            memory_mib: kib.unwrap_or_default() / 1024,
+            memory_mib: memory_kib(pid.as_raw_nonzero(), "RssAnon").unwrap_or_default() / 1024,
         }
     }
 

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use anyhow::{Context, ensure};
-use harness::process::{Process, binary, log_tail};
+use harness::process::{Process, binary, log_tail, memory_kib};
 use rustix::process::{Pid, Rlimit, Signal, getrlimit, kill_process, prlimit};
 
 use crate::store_faults::limits::{DISK_MIB, POLL, READY};
@@ -236,14 +236,10 @@ impl Cluster {
 
     /// How much of a resource a member has.
     pub fn has(&self, at: usize, scarce: Scarce) -> anyhow::Result<u64> {
-        let process = PathBuf::from(format!("/proc/{}", self.pid(at)?.as_raw_nonzero()));
+        let pid = self.pid(at)?.as_raw_nonzero();
         match scarce {
-            Scarce::Files => Ok(std::fs::read_dir(process.join("fd"))?.count() as u64),
-            Scarce::Memory => {
-                let status = std::fs::read_to_string(process.join("status"))?;
-                let size = status.lines().find_map(|line| line.strip_prefix("VmSize:")?.strip_suffix(" kB"));
-                Ok(size.context("the size of a process")?.trim().parse::<u64>()? * 1024)
-            }
+            Scarce::Files => Ok(std::fs::read_dir(format!("/proc/{pid}/fd"))?.count() as u64),
+            Scarce::Memory => Ok(memory_kib(pid, "VmSize")? * 1024),
         }
     }
 

@@ -1,7 +1,7 @@
 //! Connections that ask for nothing.
 
 use anyhow::{Context as _, ensure};
-use harness::Cluster;
+use harness::{Cluster, process::memory_kib};
 use tokio::io::AsyncWriteExt as _;
 
 use crate::api::requests::Server;
@@ -24,7 +24,7 @@ pub fn silent_connections_keep_nobody_out(cluster: &Cluster) -> anyhow::Result<(
     let server = Server::of(cluster)?;
     let (stranger, admin) = (server.stranger(), server.user("admin", &["system:masters"])?);
     let pid = cluster.status()?["servers"][0]["pid"].as_u64().context("the server has no process")?;
-    let before = resident_mb(pid)?;
+    let before = memory_kib(pid, "VmRSS")? / 1024;
     let mut held = Vec::new();
     for count in 1..=SILENT {
         let opened = server.block_on(async {
@@ -39,14 +39,7 @@ pub fn silent_connections_keep_nobody_out(cluster: &Cluster) -> anyhow::Result<(
             ensure!(answer.code == 200, "with {count} connections: {answer:?}");
         }
     }
-    let after = resident_mb(pid)?;
+    let after = memory_kib(pid, "VmRSS")? / 1024;
     ensure!(after < before + GROWTH_MB_MAX, "the server grew from {before} MB to {after} MB");
     Ok(())
-}
-
-fn resident_mb(pid: u64) -> anyhow::Result<u64> {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).context("no VmRSS")?;
-    let kb: u64 = line.trim().trim_end_matches(" kB").parse()?;
-    Ok(kb / 1024)
 }

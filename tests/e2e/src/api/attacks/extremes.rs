@@ -87,9 +87,7 @@ fn processes(cluster: &Cluster) -> anyhow::Result<Vec<(String, u64)>> {
 }
 
 fn peak_mb(pid: u64) -> anyhow::Result<u64> {
-    let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
-    let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).context("no peak")?;
-    Ok(peak.trim_end_matches("kB").trim().parse::<u64>()? / 1024)
+    Ok(harness::process::memory_kib(pid, "VmHWM")? / 1024)
 }
 
 /// A valid object that asks for as many pods as it can.
