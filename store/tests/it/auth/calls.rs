@@ -63,53 +63,8 @@ async fn ask(store: &Store, call: &str) -> Result<(), tonic::Status> {
     let mut grpc = tonic::client::Grpc::new(line);
     grpc.ready().await.map_err(|error| tonic::Status::unavailable(error.to_string()))?;
     let path = http::uri::PathAndQuery::try_from(format!("/{call}")).unwrap();
-    let codec = Raw;
-    let request = tonic::Request::new(bytes::Bytes::new());
+    let codec = tonic_prost::ProstCodec::<(), ()>::default();
+    let request = tonic::Request::new(());
     let mut answers = grpc.server_streaming(request, path, codec).await?.into_inner();
     answers.message().await.map(drop)
-}
-
-/// Bytes as they are.
-struct Raw;
-
-impl tonic::codec::Codec for Raw {
-    type Encode = bytes::Bytes;
-    type Decode = bytes::Bytes;
-    type Encoder = Self;
-    type Decoder = Self;
-
-    fn encoder(&mut self) -> Self {
-        Self
-    }
-
-    fn decoder(&mut self) -> Self {
-        Self
-    }
-}
-
-impl tonic::codec::Encoder for Raw {
-    type Item = bytes::Bytes;
-    type Error = tonic::Status;
-
-    fn encode(
-        &mut self,
-        item: bytes::Bytes,
-        out: &mut tonic::codec::EncodeBuf<'_>,
-    ) -> Result<(), tonic::Status> {
-        bytes::BufMut::put(out, item);
-        Ok(())
-    }
-}
-
-impl tonic::codec::Decoder for Raw {
-    type Item = bytes::Bytes;
-    type Error = tonic::Status;
-
-    fn decode(
-        &mut self,
-        source: &mut tonic::codec::DecodeBuf<'_>,
-    ) -> Result<Option<bytes::Bytes>, tonic::Status> {
-        let length = bytes::Buf::remaining(source);
-        Ok(Some(bytes::Buf::copy_to_bytes(source, length)))
-    }
 }
