@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use futures::StreamExt;
 use proto::etcd::etcdserverpb::{SnapshotRequest, maintenance_client::MaintenanceClient};
@@ -14,10 +13,10 @@ use store::engine::{Batch, Engine, rocks::RocksEngine};
 use store::machine::command::Command;
 use store::mvcc::{self, meta::FORMAT};
 use store::{Handle, Listeners, Options, Server};
-use store_client::testing::{list, put, watch_prefix};
+use store_client::testing::{delete, list, put, watch_prefix};
 use store_client::{Error as Refusal, Kv, LeaseId, Op, Revision, Txn};
 
-use crate::cluster::{Cluster, bind, put_surely, wait_for};
+use crate::cluster::{Cluster, assert_same_hash, bind, put_leased, put_surely, surely, wait_for};
 use crate::local::Local;
 use crate::single::quick;
 
@@ -51,22 +50,6 @@ pub fn plan(image: &Path, data_dir: PathBuf) -> Plan {
         bump: BUMP_DEFAULT,
         mark_compacted: false,
     }
-}
-
-async fn delete(kv: &impl Kv, key: &str) {
-    kv.txn(Txn { success: vec![Op::delete(key.to_owned())], ..Txn::default() }).await.unwrap();
-}
-
-async fn put_leased(kv: &impl Kv, key: &str, lease: i64) {
-    let op = Op::Put {
-        key: key.to_owned().into(),
-        value: "leased".into(),
-        lease: LeaseId(lease),
-        prev_kv: false,
-        ignore_value: false,
-        ignore_lease: false,
-    };
-    kv.txn(Txn { success: vec![op], ..Txn::default() }).await.unwrap();
 }
 
 /// A member with some history: compacted up to 10, newest revision 26.
@@ -236,7 +219,7 @@ async fn three_members_restored_from_one_image_are_one_cluster_and_others_are_no
         servers.insert(name, Server::start_on(options, listeners).await.unwrap());
     }
     let kv = servers["b"].handle();
-    assert_eq!(wait_until_written(&kv, "k9", "new").await.0, restored[0].revision + 1);
+    assert_eq!(put_surely(&kv, "k9", "new").await.0, restored[0].revision + 1);
     assert_eq!(list(&kv, "k9", 0).await, ["k9=new"]);
     let mut expected = before;
     expected.push("k9=new".to_owned());
@@ -260,27 +243,11 @@ async fn three_members_restored_from_one_image_are_one_cluster_and_others_are_no
     };
     let listeners = Listeners { peer: vec![sockets["d"].0.try_clone().unwrap()], client: Vec::new() };
     servers.insert("d", Server::start_on(options, listeners).await.unwrap());
-    let newest = kv.read_revision().await.unwrap();
-    let mut hashes = Vec::new();
+    assert_same_hash(&servers, kv.read_revision().await.unwrap()).await;
     for server in servers.values() {
-        let handle = server.handle();
-        wait_for("all to catch up", || (handle.revision() >= newest).then_some(())).await;
-        hashes.push(handle.maintenance().hash(newest).await.unwrap());
-        let mut found = list(&handle, "", 0).await;
+        let mut found = list(&server.handle(), "", 0).await;
         found.sort();
         assert_eq!(found, expected);
-    }
-    assert!(hashes.windows(2).all(|pair| pair[0] == pair[1]), "S5: {hashes:?}");
-}
-
-async fn wait_until_written(kv: &Handle, key: &str, value: &str) -> Revision {
-    let until = tokio::time::Instant::now() + store_client::testing::DEADLINE;
-    loop {
-        let txn = Txn { success: vec![Op::put(key.to_owned(), value.to_owned())], ..Txn::default() };
-        match kv.txn(txn).await {
-            Ok(done) => return done.revision,
-            Err(error) => assert!(tokio::time::Instant::now() < until, "{error}"),
-        }
     }
 }
 
@@ -340,7 +307,7 @@ async fn what_a_member_had_that_has_stopped_can_be_saved() {
     assert!(running.to_string().contains("another process uses it"), "{running}");
     // Killed, as far as the files can tell.
     cluster.servers.clear();
-    let saved = wait_for_ok(async || stopped::image(&directory, &path, &scratched).await).await;
+    let saved = surely(|| stopped::image(&directory, &path, &scratched)).await;
     assert!(saved.revision >= newest.0 && saved.keys == 50, "{saved:?}");
     assert!(!scratched.exists());
     let target = scratch.path().join("new");
@@ -349,18 +316,6 @@ async fn what_a_member_had_that_has_stopped_can_be_saved() {
     assert_eq!(list(&server.handle(), "", 0).await, before);
     let elsewhere = stopped::image(scratch.path(), &path, &scratched).await.unwrap_err();
     assert!(elsewhere.to_string().contains("is no member's"), "{elsewhere}");
-}
-
-/// Tries until it works: a server that was dropped ends in the background.
-async fn wait_for_ok<T, E: std::fmt::Display>(mut attempt: impl AsyncFnMut() -> Result<T, E>) -> T {
-    let until = Instant::now() + Duration::from_secs(20);
-    loop {
-        match attempt().await {
-            Ok(done) => return done,
-            Err(error) => assert!(Instant::now() < until, "{error}"),
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
 }
 
 fn origin(made_unix_ms: u64) -> store::backup::export::Origin {

@@ -1,6 +1,7 @@
 //! Three members in one process.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::net::TcpListener;
 use std::path::Path;
 use std::sync::Arc;
@@ -92,14 +93,19 @@ impl Cluster {
 
     pub async fn agree(&self) {
         let newest = self.servers.values().next().unwrap().handle().read_revision().await.unwrap();
-        let mut hashes = Vec::new();
-        for server in self.servers.values() {
-            let handle = server.handle();
-            wait_for("the members to catch up", || (handle.revision() >= newest).then_some(())).await;
-            hashes.push(handle.maintenance().hash(newest).await.unwrap());
-        }
-        assert!(hashes.windows(2).all(|pair| pair[0] == pair[1]), "S5: {hashes:?}");
+        assert_same_hash(&self.servers, newest).await;
     }
+}
+
+/// Waits until all members have reached a revision, and compares their hashes at it.
+pub async fn assert_same_hash<K>(servers: &BTreeMap<K, Server>, newest: Revision) {
+    let mut hashes = Vec::new();
+    for server in servers.values() {
+        let handle = server.handle();
+        wait_for("the members to catch up", || (handle.revision() >= newest).then_some(())).await;
+        hashes.push(handle.maintenance().hash(newest).await.unwrap());
+    }
+    assert!(hashes.windows(2).all(|pair| pair[0] == pair[1]), "S5: {hashes:?}");
 }
 
 pub async fn wait_for<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
@@ -113,11 +119,14 @@ pub async fn wait_for<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -
     }
 }
 
-/// Until it is done: an election may lose the answer, and to do it again changes nothing.
-async fn surely<F: Future<Output = Result<(), raft::Error>>>(mut attempt: impl FnMut() -> F) {
+/// Retries an idempotent operation until it succeeds: an election may lose a response, and a dropped server stops in the background.
+pub async fn surely<T, E: Display, F: Future<Output = Result<T, E>>>(mut attempt: impl FnMut() -> F) -> T {
     let until = Instant::now() + DEADLINE;
-    while let Err(error) = attempt().await {
-        assert!(Instant::now() < until, "{error}");
+    loop {
+        match attempt().await {
+            Ok(done) => return done,
+            Err(error) => assert!(Instant::now() < until, "{error}"),
+        }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
@@ -133,6 +142,18 @@ pub async fn put_surely(kv: &impl Kv, key: &str, value: &str) -> Revision {
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
+}
+
+pub async fn put_leased(kv: &impl Kv, key: &str, lease: i64) {
+    let op = Op::Put {
+        key: key.to_owned().into(),
+        value: "leased".into(),
+        lease: LeaseId(lease),
+        prev_kv: false,
+        ignore_value: false,
+        ignore_lease: false,
+    };
+    kv.txn(Txn { success: vec![op], ..Txn::default() }).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -371,15 +392,7 @@ async fn leases_outlive_the_leader_and_then_end() {
     let leader = cluster.leader().await;
     let kv = cluster.handle(&cluster.follower(&leader));
     kv.lease_grant(LeaseId(3), 2).await.unwrap();
-    let attached = Op::Put {
-        key: "l".into(),
-        value: "1".into(),
-        lease: LeaseId(3),
-        prev_kv: false,
-        ignore_value: false,
-        ignore_lease: false,
-    };
-    kv.txn(Txn { success: vec![attached], ..Txn::default() }).await.unwrap();
+    put_leased(&kv, "l", 3).await;
     assert_eq!(kv.lease_keep_alive(LeaseId(3)).await.unwrap().ttl_s, 2);
     let mut stream = kv.watch(watch_prefix("l", 0)).await.unwrap();
     drop(cluster.servers.remove(&leader));

@@ -12,7 +12,7 @@ use store_client::testing::{DEADLINE, put};
 use store_client::{Error as Refusal, KeyRange, Kv, Op, Range, Txn};
 use tokio_util::sync::CancellationToken;
 
-use crate::cluster::{Cluster, put_surely, wait_for};
+use crate::cluster::{Cluster, put_surely, surely, wait_for};
 use crate::single::{quick, restart};
 
 fn files(directory: &Path, extension: &str) -> Vec<PathBuf> {
@@ -261,13 +261,7 @@ async fn a_damaged_member_begins_anew_as_another_one_if_it_may() {
 
 /// Starts a member that is damaged, and waits until the one in its place votes.
 async fn begins_anew(cluster: &mut Cluster, name: &str, options: &Options, old: MemberId) -> MemberId {
-    let until = tokio::time::Instant::now() + DEADLINE;
-    let server = loop {
-        match Server::start(options.clone()).await {
-            Ok(server) => break server,
-            Err(error) => assert!(tokio::time::Instant::now() < until, "{error}"),
-        }
-    };
+    let server = surely(|| Server::start(options.clone())).await;
     let new = server.handle().member_id();
     assert_ne!(new, old);
     cluster.servers.insert(name.to_owned(), server);

@@ -129,13 +129,6 @@ async fn delete(kv: &impl Kv, keys: KeyRange) {
     kv.txn(Txn { success: vec![Op::Delete { keys, prev_kv: false }], ..Txn::default() }).await.unwrap();
 }
 
-async fn all(kv: &Handle, prefix: &str) -> Vec<String> {
-    let range = Range::new(KeyRange::prefix(prefix.to_owned()));
-    let show = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
-    let found = kv.range(range).await.unwrap();
-    found.kvs.iter().map(|kv| format!("{}={}", show(&kv.key), show(&kv.value))).collect()
-}
-
 async fn single(directory: &Path) -> Server {
     Server::start(quick(Options::single(directory))).await.unwrap()
 }
@@ -159,7 +152,7 @@ async fn what_was_deleted_comes_back_and_what_is_newer_stays() {
     let prefix = KeyRange::prefix("p/");
     let done = kv.history().undelete(undelete(prefix.clone(), None, false)).await.unwrap();
     assert_eq!((done.keys, done.transactions, done.revision), (2, 1, Revision(before.0 + 3)));
-    assert_eq!(all(&kv, "p/").await, ["p/1=old", "p/2=new", "p/3=older"]);
+    assert_eq!(list(&kv, "p/", 0).await, ["p/1=old", "p/2=new", "p/3=older"]);
     let again = kv.history().undelete(undelete(prefix.clone(), None, false)).await;
     assert!(matches!(again, Err(Error::NothingDeleted { .. })), "{again:?}");
 
@@ -170,9 +163,9 @@ async fn what_was_deleted_comes_back_and_what_is_newer_stays() {
         matches!(&refused, Err(Error::Newer { count: 1, examples }) if examples == &["p/2"]),
         "{refused:?}"
     );
-    assert_eq!(all(&kv, "p/2").await, ["p/2=new"]);
+    assert_eq!(list(&kv, "p/2", 0).await, ["p/2=new"]);
     assert_eq!(kv.history().undelete(undelete(prefix, at, true)).await.unwrap().keys, 1);
-    assert_eq!(all(&kv, "p/").await, ["p/1=old", "p/2=old", "p/3=older"]);
+    assert_eq!(list(&kv, "p/", 0).await, ["p/1=old", "p/2=old", "p/3=older"]);
 
     delete(&kv, KeyRange::Key("q".into())).await;
     let gone = kv.revision();

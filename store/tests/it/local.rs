@@ -84,7 +84,7 @@ impl Local {
     }
 }
 
-fn refused(failure: Failure) -> Error {
+pub fn refused(failure: Failure) -> Error {
     match failure {
         Failure::Refused(refusal) => refusal,
         Failure::Fatal(error) => panic!("{error}"),

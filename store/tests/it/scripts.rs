@@ -20,14 +20,14 @@ use store::auth::Caller;
 use store::engine::memory::MemoryEngine;
 use store::machine::response::Response;
 use store::machine::{GcStep, command::Command};
-use store::mvcc::{Failure, diff::Difference};
+use store::mvcc::diff::Difference;
 use store::watch::{Delivery, Subscription};
 use store_client::{
     Change, ChangeKind, Compare, Error, KeyRange, KeyValue, Kv, LeaseId, Op, OpResult, Order, Range,
     RangeResult, Revision, Target, Txn, TxnResult, Watch,
 };
 
-use crate::local::{Local, TERM};
+use crate::local::{Local, TERM, refused};
 
 struct Script {
     engine: MemoryEngine,
@@ -176,11 +176,8 @@ impl Script {
             writeln!(out, "  {} -> {}", side(&difference.before), side(&difference.after)).unwrap();
             std::ops::ControlFlow::Continue(())
         };
-        match self.local.machine.diff(keys, Revision(from), Revision(to), &mut show) {
-            Ok(()) => Ok(out),
-            Err(Failure::Refused(refusal)) => Err(refusal),
-            Err(Failure::Fatal(error)) => panic!("{error}"),
-        }
+        self.local.machine.diff(keys, Revision(from), Revision(to), &mut show).map_err(refused)?;
+        Ok(out)
     }
 
     async fn read(&mut self, name: &str) -> Result<String, Error> {

@@ -11,6 +11,8 @@ use store::{Error, Listeners, Options, Seams, Server};
 use store_client::testing::{list, put};
 use store_client::{KeyRange, Kv, LeaseId, Range, Revision, Watch, WatchMessage};
 
+use crate::cluster::surely;
+
 /// Small enough to wait for in tests.
 pub fn quick(options: Options) -> Options {
     Options {
@@ -108,16 +110,8 @@ pub async fn restart(options: Options) -> Server {
 
 /// The same, on something else than this machine.
 pub async fn restart_with(options: Options, seams: Seams) -> Server {
-    let until = tokio::time::Instant::now() + store_client::testing::DEADLINE;
-    loop {
-        let start =
-            async || Server::start_with(options.clone(), Listeners::bind(&options)?, seams.clone()).await;
-        match start().await {
-            Ok(server) => return server,
-            Err(error) if tokio::time::Instant::now() > until => panic!("{error}"),
-            Err(_still_in_use) => tokio::time::sleep(Duration::from_millis(20)).await,
-        }
-    }
+    surely(|| async { Server::start_with(options.clone(), Listeners::bind(&options)?, seams.clone()).await })
+        .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
