@@ -1,16 +1,14 @@
 //! Alarms: raised by members and by people, ended by their cause or by hand.
 
-use std::net::TcpListener;
-
 use proto::etcd::etcdserverpb as pb;
 use proto::etcd::etcdserverpb::alarm_request::AlarmAction;
-use store::{Handle, Listeners, Options, Server};
+use store::{Handle, Options};
 use store_client::{Kv, Op, Txn};
 use tonic::Code;
 use tonic::transport::Channel;
 
 use crate::cluster::{Cluster, put_surely, wait_for};
-use crate::single::{quick, restart};
+use crate::single::{listen, quick, restart};
 
 const NO_SPACE: i32 = pb::AlarmType::Nospace as i32;
 
@@ -36,14 +34,9 @@ async fn put(channel: &Channel) -> Result<(), (Code, String)> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_alarm_raised_by_hand_refuses_writes_until_it_is_ended_by_hand() {
     let scratch = tempfile::tempdir().unwrap();
-    let start = |client: TcpListener| {
-        let options = quick(Options::single(scratch.path()));
-        Server::start_on(options, Listeners { peer: vec![], client: vec![client] })
-    };
-    let client = TcpListener::bind("127.0.0.1:0").unwrap();
-    let url = format!("http://{}", client.local_addr().unwrap());
-    let server = start(client).await.unwrap();
-    let channel = connect(&url).await;
+    let start = || listen(quick(Options::single(scratch.path())));
+    let (server, address) = start().await;
+    let channel = connect(&format!("http://{address}")).await;
     put(&channel).await.unwrap();
     assert_eq!(alarm(&channel, AlarmAction::Get, 0, 0).await, []);
     assert_eq!(alarm(&channel, AlarmAction::Deactivate, 7, NO_SPACE).await, [], "there is none");
@@ -59,11 +52,9 @@ async fn an_alarm_raised_by_hand_refuses_writes_until_it_is_ended_by_hand() {
     drop((kv, channel));
     server.stop().await.unwrap();
 
-    let client = TcpListener::bind("127.0.0.1:0").unwrap();
-    let url = format!("http://{}", client.local_addr().unwrap());
-    let server = start(client).await.unwrap();
+    let (server, address) = start().await;
     server.handle().read_revision().await.unwrap();
-    let channel = connect(&url).await;
+    let channel = connect(&format!("http://{address}")).await;
     assert_eq!(put(&channel).await, Err(refused), "a restart ends no alarm");
     assert_eq!(alarm(&channel, AlarmAction::Get, 0, NO_SPACE).await, [(7, NO_SPACE)]);
     assert_eq!(alarm(&channel, AlarmAction::Get, 0, pb::AlarmType::Corrupt.into()).await, []);

@@ -18,7 +18,7 @@ use store_client::{Error as Refusal, Kv, LeaseId, Op, Revision, Txn};
 
 use crate::cluster::{Cluster, assert_same_hash, bind, put_leased, put_surely, surely, wait_for};
 use crate::local::Local;
-use crate::single::quick;
+use crate::single::{listen, quick};
 
 /// Saves an image of a member.
 pub async fn save(handle: &Handle, path: &Path) -> Header {
@@ -254,15 +254,12 @@ async fn three_members_restored_from_one_image_are_one_cluster_and_others_are_no
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcd_clients_are_sent_what_etcd_would_send_unless_they_want_an_image() {
     let scratch = tempfile::tempdir().unwrap();
-    let (socket, url) = bind();
-    let options = quick(Options::single(scratch.path().join("old")));
-    let listeners = Listeners { peer: Vec::new(), client: vec![socket] };
-    let server = Server::start_on(options, listeners).await.unwrap();
+    let (server, address) = listen(quick(Options::single(scratch.path().join("old")))).await;
     let kv = server.handle();
     for number in 0..300 {
         put(&kv, &format!("k{number}"), &"v".repeat(4000)).await;
     }
-    let mut client = MaintenanceClient::connect(url).await.unwrap();
+    let mut client = MaintenanceClient::connect(format!("http://{address}")).await.unwrap();
     let mut save = async |request: tonic::Request<SnapshotRequest>, name: &str| {
         let mut stream = client.snapshot(request).await.unwrap().into_inner();
         let (mut bytes, mut messages, mut remaining) = (Vec::new(), 0, 0);

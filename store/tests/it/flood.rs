@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use proto::etcd::etcdserverpb as pb;
-use store::{Listeners, Options, Server};
+use store::{Options, Server};
 use store_client::testing::DEADLINE;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -13,7 +13,7 @@ use tonic::transport::Channel;
 
 use crate::certificates::{Authority, Files, client_config};
 use crate::cluster::undisturbed;
-use crate::single::quick;
+use crate::single::{listen_with, quick};
 
 const SILENT: usize = 2000;
 
@@ -21,11 +21,8 @@ async fn start(
     options: impl FnOnce(Options) -> Options,
 ) -> (Server, std::net::SocketAddr, tempfile::TempDir) {
     let scratch = tempfile::tempdir().unwrap();
-    let client = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = client.local_addr().unwrap();
     let options = options(quick(Options::single(scratch.path())));
-    let listeners = Listeners { peer: vec![], client: vec![client] };
-    let server = Server::start_with(options, listeners, undisturbed()).await.unwrap();
+    let (server, address) = listen_with(|_| options, undisturbed()).await;
     (server, address, scratch)
 }
 

@@ -6,17 +6,13 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use store::{Listeners, Options, Server};
+use store::{Options, Seams, Server};
 
-use crate::single::quick;
+use crate::single::{advertise, quick};
 
 async fn start() -> (Server, SocketAddr, tempfile::TempDir) {
     let scratch = tempfile::tempdir().unwrap();
-    let client = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = client.local_addr().unwrap();
-    let options = quick(Options::single(scratch.path()));
-    let options = Options { client_urls: vec![format!("http://{address}")], ..options };
-    let server = Server::start_on(options, Listeners { peer: vec![], client: vec![client] }).await.unwrap();
+    let (server, address) = advertise(quick(Options::single(scratch.path())), Seams::default()).await;
     server.handle().raft().read_index().await.unwrap();
     (server, address, scratch)
 }

@@ -14,13 +14,13 @@ use rand::{Rng, SeedableRng};
 use store::engine::{Engine, memory::MemoryEngine, rocks::RocksEngine};
 use store::history::{Error, Moment, Undelete};
 use store::machine::{GcStep, command::Command};
-use store::{Handle, Listeners, Options, Seams, Server};
+use store::{Handle, Options, Seams, Server};
 use store_client::testing::{DEADLINE, list, put};
 use store_client::{KeyRange, Kv, Op, Range, Revision, Txn};
 
-use crate::cluster::{Cluster, bind, put_surely, wait_for};
+use crate::cluster::{Cluster, put_surely, wait_for};
 use crate::local::Local;
-use crate::single::{quick, restart_with};
+use crate::single::{listen, quick, restart_with};
 
 type Content = BTreeMap<Bytes, Bytes>;
 
@@ -358,15 +358,12 @@ async fn wait_until_noted(kv: &Handle, started_unix_ms: u64, revision: Revision)
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_of_other_languages_have_the_same() {
     let scratch = tempfile::tempdir().unwrap();
-    let (socket, url) = bind();
-    let options = quick(Options::single(scratch.path()));
-    let server =
-        Server::start_on(options, Listeners { peer: Vec::new(), client: vec![socket] }).await.unwrap();
+    let (server, address) = listen(quick(Options::single(scratch.path()))).await;
     let kv = server.handle();
     let first = put(&kv, "k", "1").await;
     let second = put(&kv, "k", "2").await;
     delete(&kv, KeyRange::Key("k".into())).await;
-    let mut client = HistoryClient::connect(url).await.unwrap();
+    let mut client = HistoryClient::connect(format!("http://{address}")).await.unwrap();
     let moment =
         |revision: Revision| Some(pb::Moment { moment: Some(pb::moment::Moment::Revision(revision.0)) });
     let ask =

@@ -6,20 +6,17 @@ use std::net::{SocketAddr, TcpStream};
 use std::sync::{Arc, Mutex};
 
 use proto::etcd::etcdserverpb as pb;
-use store::{Listeners, Options, Server};
+use store::{Options, Server};
 use store_client::testing::DEADLINE;
 use tonic::transport::Channel;
 use tracing_subscriber::fmt::format::FmtSpan;
 
 use crate::cluster::{Cluster, put_surely, undisturbed, wait_for};
-use crate::single::quick;
+use crate::single::{listen, quick};
 
 async fn start(adjust: impl FnOnce(Options) -> Options) -> (Server, SocketAddr, tempfile::TempDir) {
     let scratch = tempfile::tempdir().unwrap();
-    let client = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = client.local_addr().unwrap();
-    let options = adjust(quick(Options::single(scratch.path())));
-    let server = Server::start_on(options, Listeners { peer: vec![], client: vec![client] }).await.unwrap();
+    let (server, address) = listen(adjust(quick(Options::single(scratch.path())))).await;
     server.handle().raft().read_index().await.unwrap();
     (server, address, scratch)
 }

@@ -6,10 +6,10 @@ use std::net::TcpStream;
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::TokioExecutor;
 use proto::etcd::etcdserverpb as pb;
-use store::{Listeners, Options, Server};
+use store::{Options, Seams, Server};
 use store_client::Kv;
 
-use crate::single::quick;
+use crate::single::{advertise, listen, quick};
 
 /// Asks with HTTP/1.1 and returns status line and body.
 async fn ask(address: std::net::SocketAddr, request: &'static str) -> (String, String) {
@@ -25,14 +25,17 @@ async fn ask(address: std::net::SocketAddr, request: &'static str) -> (String, S
     (head.lines().next().unwrap().to_owned(), body.to_owned())
 }
 
+/// Starts one of three members; the others never come.
+async fn without_quorum(directory: &std::path::Path) -> (Server, std::net::SocketAddr) {
+    let members = [("a", "http://127.0.0.1:1"), ("b", "http://127.0.0.1:2"), ("c", "http://127.0.0.1:3")];
+    let members = members.map(|(name, url)| (name.to_owned(), url.to_owned())).into();
+    listen(quick(Options::member("a", directory, members))).await
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_tells_how_it_is() {
     let scratch = tempfile::tempdir().unwrap();
-    let client = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = client.local_addr().unwrap();
-    let options =
-        quick(Options { client_urls: vec![format!("http://{address}")], ..Options::single(scratch.path()) });
-    let server = Server::start_on(options, Listeners { peer: vec![], client: vec![client] }).await.unwrap();
+    let (server, address) = advertise(quick(Options::single(scratch.path())), Seams::default()).await;
     server.handle().txn(store_client::Txn::default()).await.unwrap();
 
     let ok = "HTTP/1.1 200 OK";
@@ -66,12 +69,7 @@ async fn a_member_tells_how_it_is() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_without_a_quorum_is_not_well() {
     let scratch = tempfile::tempdir().unwrap();
-    let client = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = client.local_addr().unwrap();
-    let members = [("a", "http://127.0.0.1:1"), ("b", "http://127.0.0.1:2"), ("c", "http://127.0.0.1:3")];
-    let members = members.map(|(name, url)| (name.to_owned(), url.to_owned())).into();
-    let options = quick(Options::member("a", scratch.path(), members));
-    let server = Server::start_on(options, Listeners { peer: vec![], client: vec![client] }).await.unwrap();
+    let (server, address) = without_quorum(scratch.path()).await;
 
     let (status, body) = ask(address, "GET /health").await;
     assert_eq!(status, "HTTP/1.1 503 Service Unavailable");
@@ -88,12 +86,8 @@ async fn a_member_without_a_quorum_is_not_well() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_call_ends_when_the_time_that_its_client_gave_it_is_over() {
     let scratch = tempfile::tempdir().unwrap();
-    let client = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let origin: http::Uri = format!("http://{}", client.local_addr().unwrap()).parse().unwrap();
-    let members = [("a", "http://127.0.0.1:1"), ("b", "http://127.0.0.1:2"), ("c", "http://127.0.0.1:3")];
-    let members = members.map(|(name, url)| (name.to_owned(), url.to_owned())).into();
-    let options = quick(Options::member("a", scratch.path(), members));
-    let server = Server::start_on(options, Listeners { peer: vec![], client: vec![client] }).await.unwrap();
+    let (server, address) = without_quorum(scratch.path()).await;
+    let origin: http::Uri = format!("http://{address}").parse().unwrap();
 
     // tonic's own client would not wait for the answer.
     let channel = Client::builder(TokioExecutor::new()).http2_only(true).build_http::<tonic::body::Body>();

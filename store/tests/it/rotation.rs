@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use proto::etcd::etcdserverpb as pb;
-use store::{Listeners, Options, Server};
+use store::Options;
 use store_client::Kv;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::certificates::{Authority, Files, client_config, der, shown};
 use crate::cluster::{Cluster, put_surely, wait_for};
-use crate::single::{quick, restart};
+use crate::single::{listen, quick, restart};
 
 /// Puts until told to stop; returns how often.
 async fn put_on(channel: Channel, done: Arc<AtomicU64>, stop: Arc<AtomicBool>) -> Result<(), tonic::Status> {
@@ -30,11 +30,8 @@ async fn a_new_certificate_is_shown_to_newcomers_and_disturbs_nobody() {
     let files = Files::new(&scratch.path().join("tls"));
     files.trust(&[&authority]);
     files.issue(&first);
-    let client = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = client.local_addr().unwrap();
     let options = Options { client_tls: Some(files.tls()), ..Options::single(scratch.path().join("data")) };
-    let server =
-        Server::start_on(quick(options), Listeners { peer: vec![], client: vec![client] }).await.unwrap();
+    let (server, address) = listen(quick(options)).await;
     server.handle().read_revision().await.unwrap();
 
     let endpoint = Endpoint::from_shared(format!("https://{address}")).unwrap();

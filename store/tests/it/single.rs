@@ -1,7 +1,7 @@
 //! One member with everything: Raft, disk, duties.
 
 use std::fs::Permissions;
-use std::net::TcpListener;
+use std::net::{SocketAddr, TcpListener};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
@@ -27,11 +27,26 @@ pub fn quick(options: Options) -> Options {
 
 /// A member that clients can reach, and where.
 pub async fn serve(directory: &Path) -> (Server, String) {
+    let (server, address) = advertise(quick(Options::single(directory)), Seams::default()).await;
+    (server, format!("http://{address}"))
+}
+
+/// Starts a member that serves clients on a free port.
+pub async fn listen(options: Options) -> (Server, SocketAddr) {
+    listen_with(|_| options, Seams::default()).await
+}
+
+/// Like [`listen`], and advertises the port as the client URL.
+pub async fn advertise(options: Options, seams: Seams) -> (Server, SocketAddr) {
+    listen_with(|address| Options { client_urls: vec![format!("http://{address}")], ..options }, seams).await
+}
+
+/// Like [`listen`], with options that depend on the address.
+pub async fn listen_with(options: impl FnOnce(SocketAddr) -> Options, seams: Seams) -> (Server, SocketAddr) {
     let client = TcpListener::bind("127.0.0.1:0").unwrap();
-    let url = format!("http://{}", client.local_addr().unwrap());
-    let options = quick(Options { client_urls: vec![url.clone()], ..Options::single(directory) });
+    let address = client.local_addr().unwrap();
     let listeners = Listeners { peer: Vec::new(), client: vec![client] };
-    (Server::start_on(options, listeners).await.unwrap(), url)
+    (Server::start_with(options(address), listeners, seams).await.unwrap(), address)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -15,13 +15,13 @@ use proto::etcd::authpb;
 use proto::etcd::etcdserverpb as pb;
 use proto::etcd::etcdserverpb::auth_client::AuthClient;
 use proto::etcd::etcdserverpb::kv_client::KvClient;
-use store::{Listeners, Options, Seams, Server};
+use store::{Options, Seams, Server};
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
-use crate::single::quick;
+use crate::single::{advertise, quick};
 
 pub const DENIED: (Code, &str) = (Code::PermissionDenied, "etcdserver: permission denied");
 pub const NOBODY: (Code, &str) = (Code::InvalidArgument, "etcdserver: user name is empty");
@@ -69,11 +69,8 @@ impl Store {
 
     /// The same, on something else than this machine.
     pub async fn start_on(options: Options, seams: Seams) -> Self {
-        let client = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let url = format!("http://{}", client.local_addr().unwrap());
-        let options = Options { client_urls: vec![url.clone()], ..options };
-        let listeners = Listeners { peer: vec![], client: vec![client] };
-        Self { server: Server::start_with(options, listeners, seams).await.unwrap(), url }
+        let (server, address) = advertise(options, seams).await;
+        Self { server, url: format!("http://{address}") }
     }
 
     /// Nobody's line.
