@@ -41,6 +41,10 @@ impl Local {
         Self { engine, machine, index: Arc::new(index.into()), next_lease: 1000.into(), _expiry: None }
     }
 
+    pub fn in_memory() -> Self {
+        Self::new(Arc::new(MemoryEngine::new()))
+    }
+
     /// A new state machine on what the engine holds.
     pub fn reopen(self) -> Self {
         Self::new(self.engine)
@@ -182,7 +186,7 @@ fn with_expiry(mut local: Local) -> Local {
 
 #[tokio::test]
 async fn a_machine_in_memory_passes_the_suite() {
-    store_client::testing::suite(|| async { with_expiry(Local::new(Arc::new(MemoryEngine::new()))) }).await;
+    store_client::testing::suite(|| async { with_expiry(Local::in_memory()) }).await;
 }
 
 #[tokio::test]

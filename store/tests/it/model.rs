@@ -255,7 +255,7 @@ fn superfluous(engine: &MemoryEngine, compacted: i64) -> usize {
 async fn members_with_the_same_log_have_the_same_hash() {
     let mut chance = Chance(StdRng::seed_from_u64(7));
     let engine = MemoryEngine::new();
-    let (one, other) = (Local::new(Arc::new(engine.clone())), Local::new(Arc::new(MemoryEngine::new())));
+    let (one, other) = (Local::new(Arc::new(engine.clone())), Local::in_memory());
     let mut compacted = 0;
     for _ in 0..200 {
         let revision = one.machine.revisions().current;
@@ -284,7 +284,7 @@ async fn members_with_the_same_log_have_the_same_hash() {
 /// A batch is held in memory as a whole, with all that its commands answer: small ones may answer much.
 #[test]
 fn commands_that_answer_too_much_together_are_applied_in_parts() {
-    let local = Local::new(Arc::new(MemoryEngine::new()));
+    let local = Local::in_memory();
     let txn = |ops| Command::Txn(Txn { success: ops, ..Txn::default() });
     for key in ["a", "b", "c"] {
         local.run(txn(vec![Op::put(key, vec![7; 2 << 20])])).unwrap();
@@ -313,7 +313,7 @@ fn commands_that_answer_too_much_together_are_applied_in_parts() {
 fn after_a_crash_at_each_write_the_rest_of_the_log_leads_to_the_same_state() {
     let mut chance = Chance(StdRng::seed_from_u64(7));
     let commands: Vec<Command> = (0..60).map(|at| chance.command(at + 2)).collect();
-    let whole = Local::new(Arc::new(MemoryEngine::new()));
+    let whole = Local::in_memory();
     for command in &commands {
         drop(whole.run(command.clone()));
     }

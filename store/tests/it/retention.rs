@@ -144,7 +144,7 @@ async fn run_against_the_model(seed: u64) {
     let mut chance = StdRng::seed_from_u64(seed);
     let scratch = tempfile::tempdir().unwrap();
     let (engine, model) = (Arc::new(MemoryEngine::new()), MemoryKv::new());
-    let (mut local, twin) = (Local::new(engine.clone()), Local::new(Arc::new(MemoryEngine::new())));
+    let (mut local, twin) = (Local::new(engine.clone()), Local::in_memory());
     let mut retention = random_retention(&mut chance);
     for round in 0..12_u64 {
         for number in 0..chance.random_range(1..12) {
@@ -245,7 +245,7 @@ fn a_flood_shortens_the_past_of_its_own_group() {
 
 #[test]
 fn a_page_of_changes_ends_where_the_log_has_much_of_other_keys() {
-    let local = Local::new(Arc::new(MemoryEngine::new()));
+    let local = Local::in_memory();
     let rare = write(&local, "rare", "");
     let long = "k".repeat(60_000);
     for _ in 0..500 {
@@ -263,7 +263,7 @@ fn a_page_of_changes_ends_where_the_log_has_much_of_other_keys() {
 
 #[test]
 fn a_time_finds_its_revision_between_the_notes_of_the_leader() {
-    let local = Local::new(Arc::new(MemoryEngine::new()));
+    let local = Local::in_memory();
     let mut times = BTreeMap::new();
     for second in 100..110 {
         for micros in [100, 200, 500_000] {

@@ -1,8 +1,5 @@
 //! Watches that do not keep up.
 
-use std::sync::Arc;
-
-use store::engine::memory::MemoryEngine;
 use store::limits::WATCH_QUEUE_REVISIONS_MAX;
 use store::machine::command::Command;
 use store::watch::{Delivery, Subscription};
@@ -33,7 +30,7 @@ async fn read(subscription: &mut Subscription) -> (Vec<i64>, Option<Error>) {
 
 #[tokio::test]
 async fn a_slow_watcher_loses_nothing_but_what_was_compacted() {
-    let local = Local::new(Arc::new(MemoryEngine::new()));
+    let local = Local::in_memory();
     let mut patient = local.subscribe(watch_prefix("k", 0)).unwrap();
     let mut overtaken = local.subscribe(watch_prefix("k", 0)).unwrap();
     let many = WATCH_QUEUE_REVISIONS_MAX * 3;
@@ -52,8 +49,7 @@ async fn a_slow_watcher_loses_nothing_but_what_was_compacted() {
 #[tokio::test]
 async fn a_restored_image_is_read_from_history() {
     let scratch = tempfile::tempdir().unwrap();
-    let (leader, follower) =
-        (Local::new(Arc::new(MemoryEngine::new())), Local::new(Arc::new(MemoryEngine::new())));
+    let (leader, follower) = (Local::in_memory(), Local::in_memory());
     for local in [&leader, &follower] {
         put(local, 3);
     }
@@ -78,7 +74,7 @@ async fn a_restored_image_is_read_from_history() {
 
 #[tokio::test]
 async fn what_a_transaction_writes_and_deletes_again_is_told_to_those_who_come_later_too() {
-    let local = Local::new(Arc::new(MemoryEngine::new()));
+    let local = Local::in_memory();
     let mut live = local.subscribe(watch_prefix("k", 0)).unwrap();
     let alone = |op| Op::Txn(Txn { success: vec![op], ..Txn::default() });
     let success = vec![

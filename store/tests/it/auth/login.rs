@@ -9,7 +9,9 @@ use store::Options;
 use store_client::{Kv, Op, Txn};
 use tonic::Code;
 
-use super::{BAD_TOKEN, NOBODY, Store, add_user, cheap, get, grant_role, line, login, put, told};
+use super::{
+    BAD_TOKEN, NOBODY, Store, add_user, change_password, cheap, get, grant_role, line, login, put, told,
+};
 use crate::cluster::{undisturbed, wait_for};
 use crate::single::restart;
 
@@ -69,12 +71,7 @@ async fn a_token_ends_with_the_password_it_was_given_for() {
     let ann = store.user("ann").await;
     put(&ann, "a", "1").await.unwrap();
     let mut auth = AuthClient::new(root.clone());
-    let other = pb::AuthUserChangePasswordRequest {
-        name: "ann".into(),
-        password: "other".into(),
-        ..Default::default()
-    };
-    auth.user_change_password(other).await.unwrap();
+    change_password(&root, "ann", "other").await;
     assert_eq!(told(&put(&ann, "a", "2").await.unwrap_err()), BAD_TOKEN);
     assert!(login(store.nobody().await, "ann", "ann").await.is_err());
     let token = login(store.nobody().await, "ann", "other").await.unwrap();

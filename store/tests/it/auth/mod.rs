@@ -126,6 +126,12 @@ pub async fn add_user(line: &Line, name: &str, password: &str) {
     AuthClient::new(line.clone()).user_add(request).await.unwrap();
 }
 
+pub async fn change_password(line: &Line, name: &str, password: &str) {
+    let (name, password) = (name.to_owned(), password.to_owned());
+    let request = pb::AuthUserChangePasswordRequest { name, password, ..Default::default() };
+    AuthClient::new(line.clone()).user_change_password(request).await.unwrap();
+}
+
 pub async fn grant_role(line: &Line, user: &str, role: &str) -> Result<(), Status> {
     let request = pb::AuthUserGrantRoleRequest { user: user.into(), role: role.into() };
     AuthClient::new(line.clone()).user_grant_role(request).await.map(drop)

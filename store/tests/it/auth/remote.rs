@@ -4,12 +4,12 @@ use futures::StreamExt;
 use proto::etcd::etcdserverpb as pb;
 use proto::etcd::etcdserverpb::auth_client::AuthClient;
 use store_client::remote::{Login, Options, RemoteKv};
-use store_client::testing::DEADLINE;
+use store_client::testing::{DEADLINE, watch_prefix};
 use store_client::{
-    Denial, Error, KeyRange, Kv, LeaseId, Op, Range, Revision, Txn, Watch, WatchMessage, WatchStream,
+    Denial, Error, KeyRange, Kv, LeaseId, Op, Range, Revision, Txn, WatchMessage, WatchStream,
 };
 
-use super::{BOTH, Line, Store};
+use super::{BOTH, Line, Store, change_password};
 
 fn client(store: &Store, name: &str, password: &str) -> RemoteKv {
     let login = Login { name: name.to_owned(), password: password.to_owned() };
@@ -23,8 +23,7 @@ async fn put(kv: &RemoteKv, key: &str) -> Result<Revision, Error> {
 }
 
 async fn watch(kv: &RemoteKv, key: &str, start: Revision) -> WatchStream {
-    let keys = KeyRange::prefix(key.to_owned());
-    kv.watch(Watch { keys, start, prev_kv: false, progress: false }).await.unwrap()
+    kv.watch(watch_prefix(key, start.0)).await.unwrap()
 }
 
 async fn next(stream: &mut WatchStream) -> Result<WatchMessage, Error> {
@@ -99,11 +98,6 @@ async fn who_is_not_let_in_is_told() {
     }
     let ann = client(&store, "ann", "ann");
     put(&ann, "a/1").await.unwrap();
-    let request = pb::AuthUserChangePasswordRequest {
-        name: "ann".into(),
-        password: "new".into(),
-        ..Default::default()
-    };
-    AuthClient::new(root).user_change_password(request).await.unwrap();
+    change_password(&root, "ann", "new").await;
     assert_eq!(refused(put(&ann, "a/1").await), Some(Denial::Failed), "the token went with the password");
 }

@@ -1,6 +1,5 @@
 //! X21 and M20: what a role does not allow is denied, in whatever shape it is asked for; and what it allows is not.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
@@ -16,7 +15,6 @@ use proto::store::history_client::HistoryClient;
 use proto::store::{DiffRequest, UndeleteRequest};
 use store::auth::{Caller, Change, Permission, PermissionKind};
 use store::engine::Blocking;
-use store::engine::memory::MemoryEngine;
 use store::machine::command::Command;
 use store::mvcc::Failure;
 use store::mvcc::response_memory::Reservation;
@@ -283,7 +281,7 @@ async fn what_goes_beyond_etcd_is_checked_by_the_same_rules() {
 #[test]
 fn a_read_never_shows_what_its_check_did_not_see() {
     const ROUNDS: usize = 2000;
-    let local = Local::new(Arc::new(MemoryEngine::new()));
+    let local = Local::in_memory();
     let put = |value: &'static str| {
         Command::Txn(Txn { success: vec![store_client::Op::put("k", value)], ..Txn::default() })
     };

@@ -1,13 +1,12 @@
 //! Watches of users: checked when they begin, and again when users or roles change.
 
 use proto::etcd::etcdserverpb as pb;
-use proto::etcd::etcdserverpb::auth_client::AuthClient;
 use proto::etcd::etcdserverpb::watch_client::WatchClient;
 use proto::etcd::etcdserverpb::watch_request::RequestUnion;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-use super::{Line, READ, Store, add_role, grant_role, put, revoke_role};
+use super::{Line, READ, Store, add_role, change_password, grant_role, put, revoke_role};
 
 struct Watching {
     requests: tokio::sync::mpsc::Sender<pb::WatchRequest>,
@@ -100,10 +99,7 @@ async fn a_watch_ends_when_the_right_to_it_does() {
     assert_eq!(watching.next().await.watch_id, 1, "the other one goes on");
 
     // Another password is another user.
-    let mut auth = AuthClient::new(root.clone());
-    let password =
-        pb::AuthUserChangePasswordRequest { name: "ann".into(), password: "x".into(), ..Default::default() };
-    auth.user_change_password(password).await.unwrap();
+    change_password(&root, "ann", "x").await;
     assert_eq!(watching.next().await.cancel_reason, BAD_TOKEN);
 }
 
