@@ -344,16 +344,11 @@ async fn later(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, delay: Duration)
 impl Cluster {
     /// A group of so many voters that has a leader.
     pub async fn new(size: u64) -> Self {
-        Self::with_tls(size, BTreeMap::new()).await
-    }
-
-    /// The same; members that have keys use them.
-    async fn with_tls(size: u64, tls: BTreeMap<u64, PeerTls>) -> Self {
         let everybody: Vec<u64> = (1..=size).collect();
-        Self::with_tls_quorum(size, tls, &everybody).await
+        Self::with_tls_quorum(size, BTreeMap::new(), &everybody).await
     }
 
-    /// The same, but only `quorum` is expected to find together.
+    /// The same; members that have keys use them, and only `quorum` is expected to find together.
     pub async fn with_tls_quorum(size: u64, tls: BTreeMap<u64, PeerTls>, quorum: &[u64]) -> Self {
         Self::build(size, tls, quorum, BTreeMap::new(), None).await
     }
@@ -395,7 +390,7 @@ impl Cluster {
         }
         let members = cluster.members(size);
         cluster.handle(1).initialize(members).await.unwrap();
-        cluster.leader_of(quorum).await;
+        cluster.leader_among(quorum).await;
         cluster
     }
 
@@ -474,15 +469,11 @@ impl Cluster {
     /// Waits until all running members agree on a leader that runs.
     pub async fn leader(&self) -> u64 {
         let running: Vec<u64> = self.running.keys().copied().collect();
-        self.leader_of(&running).await
+        self.leader_among(&running).await
     }
 
     /// The same of some of them.
     pub async fn leader_among(&self, members: &[u64]) -> u64 {
-        self.leader_of(members).await
-    }
-
-    async fn leader_of(&self, members: &[u64]) -> u64 {
         let agreed = Mutex::new(0);
         let condition = || {
             let mut leaders = members.iter().map(|id| self.handles[id].leadership().borrow().leader);
