@@ -1,7 +1,5 @@
 //! A server behind this one: what it is told, and what of it comes back.
 
-use std::{net::SocketAddr, sync::Arc};
-
 use api::{
     GroupVersionResource, Reason,
     objects::{Fence, ListOptions, Objects as _, PatchType, Target, WatchEvent, WatchOptions, WriteOptions},
@@ -11,57 +9,18 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use http::{Method, Request, Response};
 use http_body_util::{BodyExt as _, Full};
-use hyper::{body::Incoming, service::service_fn};
+use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
-use kontiki_apiserver::pki;
-use rustls::{ServerConfig, crypto::aws_lc_rs};
-use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};
 use serde_json::{Value, json};
-use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _},
-    net::TcpListener,
-};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use crate::harness::{Cluster, DEADLINE, wait_for};
+use crate::harness::{Cluster, DEADLINE, https, wait_for};
 
 const THINGS: &str = "/apis/behind.io/v1/things";
 const SERVICES: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
 
 /// Tells, as JSON, what it was asked, and by which connection.
-async fn serve(authority: &pki::Authority) -> SocketAddr {
-    let issued = authority.issue_server("behind", &[], &["behind.default.svc".into()], &[]).unwrap();
-    let chain = CertificateDer::pem_slice_iter(issued.certificate.as_bytes()).map(Result::unwrap).collect();
-    let key = PrivateKeyDer::from_pem_slice(issued.key.as_bytes()).unwrap();
-    let tls = ServerConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
-        .with_safe_default_protocol_versions()
-        .unwrap()
-        .with_no_client_auth()
-        .with_single_cert(chain, key)
-        .unwrap();
-    let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(tls));
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap();
-    tokio::spawn(async move {
-        for connection in 0_usize.. {
-            let Ok((stream, _)) = listener.accept().await else { return };
-            let acceptor = acceptor.clone();
-            tokio::spawn(async move {
-                let Ok(stream) = acceptor.accept(stream).await else { return };
-                let answer = service_fn(|request| tell(request, connection));
-                _ = hyper::server::conn::http1::Builder::new()
-                    .serve_connection(TokioIo::new(stream), answer)
-                    .with_upgrades()
-                    .await;
-            });
-        }
-    });
-    address
-}
-
-async fn tell(
-    mut request: Request<Incoming>,
-    connection: usize,
-) -> Result<Response<Full<Bytes>>, hyper::Error> {
+async fn tell(mut request: Request<Incoming>, connection: usize) -> https::Reply {
     let headers: Value = request
         .headers()
         .iter()
@@ -116,7 +75,8 @@ async fn tell(
 
 /// Registers the server behind, by a name that leads to this machine.
 async fn behind(cluster: &Cluster) {
-    let address = serve(&cluster.authority).await;
+    let issued = cluster.authority.issue_server("behind", &[], &["behind.default.svc".into()], &[]).unwrap();
+    let address = https::serve(&issued, None, tell).await;
     let mut admin = cluster.admin().await;
     let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "behind"},
         "spec": {"type": "ExternalName", "externalName": "localhost"}});

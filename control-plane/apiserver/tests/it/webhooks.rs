@@ -1,57 +1,31 @@
 //! Webhooks called by a whole server: over TLS, with its own trust, and with a bound on their time.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::net::SocketAddr;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::{BodyExt, Full};
-use hyper::{body::Incoming, service::service_fn};
-use hyper_util::rt::TokioIo;
+use hyper::body::Incoming;
 use kontiki_apiserver::pki;
-use rustls::{ServerConfig, crypto::aws_lc_rs};
-use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
 use serde_json::{Value, json};
 use tokio::{net::TcpListener, sync::mpsc};
 
-use crate::harness::{Cluster, wait_for};
+use crate::harness::{Cluster, https, wait_for};
 
 /// A webhook that refuses config maps named `bad`, and never answers about those named `slow`. Says which connection a call came by.
 async fn serve(authority: &pki::Authority) -> (SocketAddr, mpsc::UnboundedReceiver<usize>) {
     let issued =
         authority.issue_server("webhook", &[], &["localhost".into()], &[[127, 0, 0, 1].into()]).unwrap();
-    let chain = CertificateDer::pem_slice_iter(issued.certificate.as_bytes()).map(Result::unwrap).collect();
-    let key = PrivateKeyDer::from_pem_slice(issued.key.as_bytes()).unwrap();
-    let tls = ServerConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
-        .with_safe_default_protocol_versions()
-        .unwrap()
-        .with_no_client_auth()
-        .with_single_cert(chain, key)
-        .unwrap();
-    let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(tls));
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap();
     let (calls, seen) = mpsc::unbounded_channel();
-    tokio::spawn(async move {
-        for connection in 0.. {
-            let Ok((stream, _)) = listener.accept().await else { return };
-            let (acceptor, calls) = (acceptor.clone(), calls.clone());
-            tokio::spawn(async move {
-                let Ok(stream) = acceptor.accept(stream).await else { return };
-                let answer = service_fn(|request| {
-                    _ = calls.send(connection);
-                    judge(request)
-                });
-                _ = hyper::server::conn::http1::Builder::new()
-                    .serve_connection(TokioIo::new(stream), answer)
-                    .await;
-            });
-        }
-    });
-    (address, seen)
+    let answer = move |request: Request<Incoming>, connection: usize| {
+        _ = calls.send(connection);
+        judge(request)
+    };
+    (https::serve(&issued, None, answer).await, seen)
 }
 
-async fn judge(request: Request<Incoming>) -> Result<Response<Full<Bytes>>, hyper::Error> {
+async fn judge(request: Request<Incoming>) -> https::Reply {
     let body = request.into_body().collect().await?.to_bytes();
     let review: Value = serde_json::from_slice(&body).unwrap();
     let name = review["request"]["name"].as_str().unwrap_or_default();

@@ -1,5 +1,6 @@
 //! A whole API server on port 0 over in-memory storage, and a small HTTPS client to talk to it.
 
+pub mod https;
 pub mod node;
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
@@ -135,19 +136,14 @@ impl Answer {
 
 impl Client {
     async fn stream(cluster: &Cluster, client: Option<&pki::Issued>) -> TlsStream<TcpStream> {
-        let mut roots = RootCertStore::empty();
-        roots
-            .add(CertificateDer::from_pem_slice(cluster.authority.certificate().as_bytes()).unwrap())
-            .unwrap();
         let builder = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
             .with_safe_default_protocol_versions()
             .unwrap()
-            .with_root_certificates(roots);
+            .with_root_certificates(roots(&cluster.authority));
         let config = match client {
             None => builder.with_no_client_auth(),
             Some(issued) => {
-                let chain = vec![CertificateDer::from_pem_slice(issued.certificate.as_bytes()).unwrap()];
-                let key = PrivateKeyDer::from_pem_slice(issued.key.as_bytes()).unwrap();
+                let (chain, key) = identity(issued);
                 builder.with_client_auth_cert(chain, key).unwrap()
             }
         };
@@ -224,4 +220,15 @@ pub async fn wait_for<F: Future<Output = bool>>(what: &str, mut condition: impl 
         }
     };
     tokio::time::timeout(DEADLINE, attempts).await.unwrap_or_else(|_| panic!("waited in vain for {what}"));
+}
+
+fn roots(authority: &pki::Authority) -> RootCertStore {
+    let mut roots = RootCertStore::empty();
+    roots.add(CertificateDer::from_pem_slice(authority.certificate().as_bytes()).unwrap()).unwrap();
+    roots
+}
+
+fn identity(issued: &pki::Issued) -> (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>) {
+    let chain = vec![CertificateDer::from_pem_slice(issued.certificate.as_bytes()).unwrap()];
+    (chain, PrivateKeyDer::from_pem_slice(issued.key.as_bytes()).unwrap())
 }

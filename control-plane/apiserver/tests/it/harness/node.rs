@@ -1,55 +1,22 @@
 //! A node agent that answers as kubelet does: logs as text, and an echo behind every upgrade.
 
-use std::{
-    convert::Infallible,
-    sync::{Arc, LazyLock},
-    time::Instant,
-};
+use std::{sync::LazyLock, time::Instant};
 
 use bytes::Bytes;
 use http::{Request, Response, StatusCode};
 use http_body_util::Full;
-use hyper::{body::Incoming, service::service_fn};
+use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use kontiki_apiserver::pki::Authority;
-use rustls::{RootCertStore, ServerConfig, crypto::aws_lc_rs, server::WebPkiClientVerifier};
-use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
-use tokio::{io, net::TcpListener};
+use tokio::io;
+
+use super::https;
 
 /// Starts an agent; answers its port.
 pub async fn start(authority: &Authority) -> u16 {
     let issued =
         authority.issue_server("system:node:n1", &["system:nodes"], &[], &[[127, 0, 0, 1].into()]).unwrap();
-    let mut roots = RootCertStore::empty();
-    roots.add(CertificateDer::from_pem_slice(authority.certificate().as_bytes()).unwrap()).unwrap();
-    let provider = Arc::new(aws_lc_rs::default_provider());
-    let verifier =
-        WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider.clone()).build().unwrap();
-    let config = ServerConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .unwrap()
-        .with_client_cert_verifier(verifier)
-        .with_single_cert(
-            vec![CertificateDer::from_pem_slice(issued.certificate.as_bytes()).unwrap()],
-            PrivateKeyDer::from_pem_slice(issued.key.as_bytes()).unwrap(),
-        )
-        .unwrap();
-    let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let port = listener.local_addr().unwrap().port();
-    tokio::spawn(async move {
-        while let Ok((stream, _)) = listener.accept().await {
-            let acceptor = acceptor.clone();
-            tokio::spawn(async move {
-                let Ok(stream) = acceptor.accept(stream).await else { return };
-                let connection = hyper::server::conn::http1::Builder::new()
-                    .serve_connection(TokioIo::new(stream), service_fn(answer))
-                    .with_upgrades();
-                let _ = connection.await;
-            });
-        }
-    });
-    port
+    https::serve(&issued, Some(authority), |request, _| answer(request)).await.port()
 }
 
 /// A quarter of a CPU is in use all the time.
@@ -68,7 +35,7 @@ fn usage() -> String {
     text
 }
 
-async fn answer(mut request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
+async fn answer(mut request: Request<Incoming>) -> https::Reply {
     let line = request.uri().to_string();
     let reply = |code: u16, text: String| {
         let mut response = Response::new(Full::new(Bytes::from(text)));
