@@ -89,9 +89,8 @@ async fn behind(cluster: &Cluster) {
             "caBundle": bundle, "groupPriorityMinimum": 1000, "versionPriority": 15}});
     let made = admin.post(SERVICES, &api_service).await;
     assert_eq!(made.code, 201, "{:?}", made.body);
-    let admin = tokio::sync::Mutex::new(admin);
-    wait_for("the server behind to be available", || async {
-        let told = admin.lock().await.get(&format!("{SERVICES}/v1.behind.io")).await.json();
+    wait_for("the server behind to be available", async || {
+        let told = admin.get(&format!("{SERVICES}/v1.behind.io")).await.json();
         told["status"]["conditions"][0]["status"] == "True"
     })
     .await;
@@ -145,9 +144,8 @@ async fn what_comes_back_is_what_the_server_behind_has_sent() {
     let touched = json!({"metadata": {"labels": {"a": "b"}}}).to_string();
     let merge = "application/merge-patch+json";
     person.send(Method::PATCH, &format!("{SERVICES}/v1.behind.io"), merge, touched).await;
-    let person = tokio::sync::Mutex::new(person);
-    wait_for("the server behind to be missed", || async {
-        let gone = person.lock().await.get(THINGS).await;
+    wait_for("the server behind to be missed", async || {
+        let gone = person.get(THINGS).await;
         gone.code == 503 && gone.body == "service unavailable\n"
     })
     .await;
@@ -160,13 +158,12 @@ async fn who_uninstalls_a_metrics_server_gets_ours_back() {
     let path = format!("{SERVICES}/v1beta1.metrics.k8s.io");
     let before = admin.get(&path).await.json()["metadata"]["uid"].clone();
     assert_eq!(admin.delete(&path).await.code, 200);
-    let admin = tokio::sync::Mutex::new(admin);
-    wait_for("another APIService", || async {
-        let now = admin.lock().await.get(&path).await;
+    wait_for("another APIService", async || {
+        let now = admin.get(&path).await;
         now.code == 200 && now.json()["metadata"]["uid"] != before
     })
     .await;
-    assert_eq!(admin.lock().await.get(&path).await.json()["status"]["conditions"][0]["reason"], "Local");
+    assert_eq!(admin.get(&path).await.json()["status"]["conditions"][0]["reason"], "Local");
 }
 
 #[tokio::test]

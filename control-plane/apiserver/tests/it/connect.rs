@@ -77,11 +77,10 @@ async fn running_a_command_needs_the_right_to_create_even_by_get() {
         "subjects": [{"apiGroup": "rbac.authorization.k8s.io", "kind": "User", "name": "ann"}]});
     assert_eq!(admin.post(&format!("{rbac}/roles"), &role).await.code, 201);
     assert_eq!(admin.post(&format!("{rbac}/rolebindings"), &binding).await.code, 201);
-    let ann = cluster.without_certificate().await.with("authorization", &format!("Bearer {ANN}"));
-    let ann = tokio::sync::Mutex::new(ann);
+    let mut ann = cluster.without_certificate().await.with("authorization", &format!("Bearer {ANN}"));
     let log = format!("{POD}/log?container=c");
-    wait_for("the binding to count", || async { ann.lock().await.get(&log).await.code == 200 }).await;
-    let mut ann = ann.into_inner().with("connection", "Upgrade").with("upgrade", "websocket");
+    wait_for("the binding to count", async || ann.get(&log).await.code == 200).await;
+    let mut ann = ann.with("connection", "Upgrade").with("upgrade", "websocket");
     let refused = ann.get(&format!("{POD}/exec?container=c&command=ls&stdout=true")).await;
     assert_eq!(refused.code, 403);
     assert!(refused.message().contains("cannot create resource \"pods/exec\""), "{}", refused.message());

@@ -16,7 +16,7 @@ async fn read(cluster: &Cluster, collection: &str, name: &str) -> Value {
 }
 
 async fn wait_for_dangling(cluster: &Cluster, name: &str, status: &str) {
-    wait_for(&format!("{name} to be Dangling={status}"), || async {
+    wait_for(&format!("{name} to be Dangling={status}"), async || {
         let schema = read(cluster, SCHEMAS, name).await;
         let condition = &schema["status"]["conditions"][0];
         condition["type"] == "Dangling" && condition["status"] == status
@@ -28,7 +28,7 @@ async fn wait_for_metric(cluster: &Cluster, name: &str, more: &str, value: u32) 
     let line = format!(
         "apiserver_flowcontrol_{name}{{{more}flow_schema=\"slow\",priority_level=\"small\"}} {value}\n"
     );
-    wait_for(&line, || async {
+    wait_for(&line, async || {
         String::from_utf8_lossy(&cluster.admin().await.get("/metrics").await.body).contains(&line)
     })
     .await;
@@ -68,7 +68,7 @@ async fn the_default_objects_are_there_and_stay() {
     );
     assert_eq!(admin.send(Method::PATCH, &format!("{SCHEMAS}/system-nodes"), MERGE, later).await.code, 200);
     assert_eq!(admin.delete(&format!("{LEVELS}/system")).await.code, 200);
-    wait_for("both to be as they were", || async {
+    wait_for("both to be as they were", async || {
         read(&cluster, SCHEMAS, "system-nodes").await["spec"]["matchingPrecedence"] == 500
             && read(&cluster, LEVELS, "system").await["spec"]["type"] == "Limited"
     })
@@ -92,7 +92,7 @@ async fn a_full_level_queues_then_refuses_and_leaves_the_others_alone() {
     assert_eq!(admin.post(LEVELS, &level).await.code, 201);
     wait_for_dangling(&cluster, "slow", "False").await;
     let mut ann = cluster.as_user("ann", &[]).await;
-    wait_for("the roles", || async {
+    wait_for("the roles", async || {
         cluster
             .as_user("bob", &[])
             .await

@@ -59,8 +59,7 @@ async fn an_extension_server_takes_the_metrics_over() {
     let theirs = json!({"spec": {"service": {"name": "metrics-server", "namespace": "kube-system"}}});
     let merge = "application/merge-patch+json";
     assert_eq!(admin.send(Method::PATCH, service, merge, theirs.to_string()).await.code, 200);
-    let admin = tokio::sync::Mutex::new(admin);
     let nodes = format!("{METRICS}/nodes");
     // Nobody is behind it here.
-    wait_for("its server to be asked", || async { admin.lock().await.get(&nodes).await.code == 503 }).await;
+    wait_for("its server to be asked", async || admin.get(&nodes).await.code == 503).await;
 }

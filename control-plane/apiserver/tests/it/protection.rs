@@ -39,12 +39,12 @@ async fn the_removal_of_a_node_ends_the_tokens_of_its_pods_and_is_for_administra
     let code = || async {
         cluster.without_certificate().await.with("authorization", &bearer).get("/api").await.code
     };
-    wait_for("the token to count", || async { code().await == 200 }).await;
+    wait_for("the token to count", async || code().await == 200).await;
 
     let records = "/api/v1/namespaces/kube-node-lease/configmaps";
     let mut bundle = named("ConfigMap", "bundle");
     bundle["data"] = json!({"ca.crt": "x"});
-    wait_for("ann's rights", || async {
+    wait_for("ann's rights", async || {
         cluster.as_user("ann", &[]).await.post(records, &bundle).await.code == 201
     })
     .await;
@@ -53,10 +53,10 @@ async fn the_removal_of_a_node_ends_the_tokens_of_its_pods_and_is_for_administra
     assert_eq!(ann.post(records, &named("ConfigMap", "n1")).await.code, 403);
 
     assert_eq!(admin.post(records, &named("ConfigMap", "n1")).await.code, 201);
-    wait_for("the token to end", || async { code().await == 401 }).await;
+    wait_for("the token to end", async || code().await == 401).await;
     assert_eq!(ann.delete(&format!("{records}/n1")).await.code, 403);
     assert_eq!(admin.delete(&format!("{records}/n1")).await.code, 200);
-    wait_for("the token to count again", || async { code().await == 200 }).await;
+    wait_for("the token to count again", async || code().await == 200).await;
 }
 
 #[tokio::test]
@@ -82,7 +82,7 @@ async fn a_watch_ends_plainly_when_its_token_no_longer_counts_and_others_go_on()
         let request = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}});
         let issued = admin.post(&format!("{ACCOUNTS}/{name}/token"), &request).await.json();
         let bearer = format!("Bearer {}", issued["status"]["token"].as_str().unwrap());
-        wait_for("the right to watch", || async { code(&bearer).await == 200 }).await;
+        wait_for("the right to watch", async || code(&bearer).await == 200).await;
         let mut client = cluster.without_certificate().await.with("authorization", &bearer);
         let path = format!("{SECRETS}?watch=true&timeoutSeconds=3600");
         let response = client.open(Method::GET, &path, "", "").await;
@@ -93,7 +93,7 @@ async fn a_watch_ends_plainly_when_its_token_no_longer_counts_and_others_go_on()
     let (_second, _, mut open) = watch_as("kept").await;
 
     assert_eq!(admin.delete(&format!("{ACCOUNTS}/gone")).await.code, 200);
-    wait_for("the token to end", || async { code(&bearer).await == 401 }).await;
+    wait_for("the token to end", async || code(&bearer).await == 401).await;
     tokio::time::pause();
     tokio::time::advance(Duration::from_secs(61)).await;
     tokio::time::resume();

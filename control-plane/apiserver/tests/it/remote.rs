@@ -58,7 +58,7 @@ async fn a_kubeconfig_and_a_rotated_token_file_name_their_users() {
     let root = Remote::from_config(&Config::from_kubeconfig(&path, None).unwrap()).unwrap();
     assert_eq!(user(&root).await.unwrap(), "root");
     let bob = root.impersonating("bob", &[]);
-    wait_for("the default roles", || async { user(&bob).await.as_deref() == Some("bob") }).await;
+    wait_for("the default roles", async || user(&bob).await.as_deref() == Some("bob")).await;
     assert_eq!(user(&root.with_token(Token::fixed(ANN))).await, None, "it must not act as root");
 
     let file = dir.path().join("token");
@@ -66,7 +66,7 @@ async fn a_kubeconfig_and_a_rotated_token_file_name_their_users() {
     let rotating = with_token(&cluster, Token::file(&file));
     assert!(rotating.discover().await.unwrap_err().is(Reason::Unauthorized));
     std::fs::write(&file, format!("{ANN}\n")).unwrap();
-    wait_for("the new token", || async { user(&rotating).await.as_deref() == Some("ann") }).await;
+    wait_for("the new token", async || user(&rotating).await.as_deref() == Some("ann")).await;
     let fetched = cluster.remote().with_token(Token::callback(|| async { Ok(ANN.to_owned()) }));
     assert_eq!(user(&fetched).await.unwrap(), "ann");
 }
@@ -87,7 +87,7 @@ async fn a_revoked_token_opens_no_further_watch_on_its_stream() {
     let issued = admin.post(&format!("{ACCOUNTS}/robot/token"), &request).await.json();
     let robot = with_token(&cluster, Token::fixed(issued["status"]["token"].as_str().unwrap()));
     let (scope, all) = (config_maps(), ListOptions::default());
-    wait_for("the binding", || async { robot.list(&scope, &all).await.is_ok() }).await;
+    wait_for("the binding", async || robot.list(&scope, &all).await.is_ok()).await;
     // Watches of one object share a stream.
     let narrow = WatchOptions {
         field_selector: "metadata.name=a".into(),
@@ -98,7 +98,7 @@ async fn a_revoked_token_opens_no_further_watch_on_its_stream() {
     let mut first = robot.watch(&scope, &narrow).await.unwrap();
     assert!(matches!(first.next().await, Some(Ok(WatchEvent::Bookmark { .. }))));
     assert_eq!(admin.delete(&format!("{ACCOUNTS}/robot")).await.code, 200);
-    wait_for("the revocation", || async { robot.list(&scope, &all).await.is_err() }).await;
+    wait_for("the revocation", async || robot.list(&scope, &all).await.is_err()).await;
     let mut second = robot.watch(&scope, &narrow).await.unwrap();
     let refused = tokio::time::timeout(DEADLINE, second.next()).await.expect("in time").unwrap();
     assert!(refused.unwrap_err().is(Reason::Unauthorized));

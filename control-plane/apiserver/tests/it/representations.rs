@@ -239,14 +239,13 @@ async fn a_token_is_good_until_its_account_goes() {
     let request = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}});
     let token = admin.post(&format!("{accounts}/bot/token"), &request).await.json();
     let bearer = format!("Bearer {}", token["status"]["token"].as_str().unwrap());
-    let bot = tokio::sync::Mutex::new(cluster.without_certificate().await.with("authorization", &bearer));
+    let mut bot = cluster.without_certificate().await.with("authorization", &bearer);
     for _ in 0..3 {
-        assert_eq!(bot.lock().await.get("/version").await.code, 200);
+        assert_eq!(bot.get("/version").await.code, 200);
     }
     let labels = r#"{"metadata":{"labels":{"a":"b"}}}"#;
     admin.send(Method::PATCH, &format!("{accounts}/bot"), "application/merge-patch+json", labels).await;
-    assert_eq!(bot.lock().await.get("/version").await.code, 200);
+    assert_eq!(bot.get("/version").await.code, 200);
     admin.delete(&format!("{accounts}/bot")).await;
-    wait_for("the token to be refused", || async { bot.lock().await.get("/version").await.code == 401 })
-        .await;
+    wait_for("the token to be refused", async || bot.get("/version").await.code == 401).await;
 }

@@ -156,12 +156,8 @@ async fn rights_come_from_roles_and_refusals_read_as_upstreams() {
         "subjects": [{"apiGroup": "rbac.authorization.k8s.io", "kind": "Group", "name": "dev"}]});
     let bindings = "/apis/rbac.authorization.k8s.io/v1/namespaces/default/rolebindings";
     assert_eq!(admin.post(bindings, &binding).await.code, 201);
-    let ann = tokio::sync::Mutex::new(ann);
-    wait_for("the binding to count", || async {
-        ann.lock().await.get("/api/v1/namespaces/default/pods").await.code == 200
-    })
-    .await;
-    let mut ann = ann.into_inner();
+    wait_for("the binding to count", async || ann.get("/api/v1/namespaces/default/pods").await.code == 200)
+        .await;
     assert_eq!(ann.get("/api/v1/pods").await.code, 403, "other namespaces stay closed");
 
     let mut more = role.clone();
@@ -258,8 +254,7 @@ async fn a_service_account_token_lives_as_long_as_its_account() {
     let mut bot = cluster.without_certificate().await.with("authorization", &format!("Bearer {token}"));
     assert_eq!(bot.get("/api/v1/pods").await.code, 403);
     admin.delete(&format!("{accounts}/bot")).await;
-    let bot = tokio::sync::Mutex::new(bot);
-    wait_for("the token to die", || async { bot.lock().await.get("/api/v1/pods").await.code == 401 }).await;
+    wait_for("the token to die", async || bot.get("/api/v1/pods").await.code == 401).await;
 }
 
 #[tokio::test]
@@ -331,10 +326,8 @@ async fn a_node_reaches_only_what_its_pods_refer_to() {
     for (kind, object) in [("clusterroles", role), ("clusterrolebindings", binding)] {
         assert_eq!(admin.post(&format!("/apis/{rbac}/v1/{kind}"), &object).await.code, 201);
     }
-    let node = tokio::sync::Mutex::new(n2);
     let deployments = "/apis/apps/v1/deployments";
-    wait_for("the role to count", || async { node.lock().await.get(deployments).await.code == 200 }).await;
-    let mut n2 = node.into_inner();
+    wait_for("the role to count", async || n2.get(deployments).await.code == 200).await;
     for closed in
         ["/api/v1/pods".to_owned(), format!("{pods}/p"), secret("used"), "/api/v1/secrets".to_owned()]
     {

@@ -1,7 +1,6 @@
 //! What the status of an admission policy says about its expressions.
 
 use serde_json::json;
-use tokio::sync::Mutex;
 
 use crate::harness::{Cluster, wait_for};
 
@@ -14,9 +13,8 @@ async fn a_policy_is_told_of_fields_that_its_kind_does_not_have() {
     let policy = json!({"metadata": {"name": "p"}, "spec": {"matchConstraints": {"resourceRules": [rule]},
         "validations": [{"expression": "object.spec.replicas > 1"}, {"expression": "object.replicas > 1"}]}});
     assert_eq!(admin.post(policies, &policy).await.code, 201);
-    let admin = Mutex::new(admin);
-    let status = async || admin.lock().await.get(&format!("{policies}/p")).await.json()["status"].clone();
-    wait_for("the check", || async { status().await["observedGeneration"] == 1 }).await;
+    let mut status = async || admin.get(&format!("{policies}/p")).await.json()["status"].clone();
+    wait_for("the check", async || status().await["observedGeneration"] == 1).await;
     let warnings = status().await["typeChecking"]["expressionWarnings"].clone();
     assert_eq!((&warnings[0]["fieldRef"], warnings.get(1)), (&json!("spec.validations[1].expression"), None));
     let warning = warnings[0]["warning"].as_str().unwrap();

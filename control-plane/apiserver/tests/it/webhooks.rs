@@ -62,12 +62,7 @@ async fn a_webhook_is_called_over_tls_and_has_its_time() {
     let bundle = cluster.authority.certificate();
     let created = admin.post(CONFIGURATIONS, &configuration("a", address, Some(bundle))).await;
     assert_eq!(created.code, 201, "{:?}", created.body);
-    let admin = tokio::sync::Mutex::new(admin);
-    wait_for("the webhook to refuse", || async {
-        admin.lock().await.post(MAPS, &map("bad")).await.code == 400
-    })
-    .await;
-    let mut admin = admin.into_inner();
+    wait_for("the webhook to refuse", async || admin.post(MAPS, &map("bad")).await.code == 400).await;
     let refused = admin.post(MAPS, &map("bad")).await.message();
     assert_eq!(refused, "admission webhook \"v.x.io\" denied the request: not this one");
     assert_eq!(admin.post(MAPS, &map("good")).await.code, 201);
@@ -90,12 +85,8 @@ async fn a_webhook_must_show_a_certificate_that_is_trusted() {
     let (address, _calls) = serve(&cluster.authority).await;
     let mut admin = cluster.admin().await;
     admin.post(CONFIGURATIONS, &configuration("a", address, None)).await;
-    let admin = tokio::sync::Mutex::new(admin);
-    wait_for("the webhook to be asked", || async {
-        admin.lock().await.post(MAPS, &map("a")).await.code == 500
-    })
-    .await;
-    let why = admin.lock().await.post(MAPS, &map("b")).await.message();
+    wait_for("the webhook to be asked", async || admin.post(MAPS, &map("a")).await.code == 500).await;
+    let why = admin.post(MAPS, &map("b")).await.message();
     let expected = "tls: failed to verify certificate: x509: certificate signed by unknown authority";
     assert!(why.ends_with(expected), "{why}");
 }
@@ -118,10 +109,8 @@ async fn discovery_names_a_custom_resource_only_once_it_is_established() {
         "spec": {"group": "example.com", "scope": "Cluster", "names": {"plural": "boats", "kind": "Boat"},
             "versions": [{"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": {"type": "object"}}}]}});
     assert_eq!(admin.post(DEFINITIONS, &definition).await.code, 201);
-    let admin = tokio::sync::Mutex::new(admin);
-    wait_for("discovery", || async { admin.lock().await.get("/apis/example.com/v1").await.code == 200 })
-        .await;
-    let found = admin.lock().await.get(&format!("{DEFINITIONS}/boats.example.com")).await.json();
+    wait_for("discovery", async || admin.get("/apis/example.com/v1").await.code == 200).await;
+    let found = admin.get(&format!("{DEFINITIONS}/boats.example.com")).await.json();
     let mut conditions = found["status"]["conditions"].as_array().into_iter().flatten();
     assert!(conditions.any(|has| has["type"] == "Established" && has["status"] == "True"), "{found}");
 }

@@ -213,7 +213,7 @@ impl Client {
 }
 
 /// Tries until `condition` holds.
-pub async fn wait_for<F: Future<Output = bool>>(what: &str, mut condition: impl FnMut() -> F) {
+pub async fn wait_for(what: &str, mut condition: impl AsyncFnMut() -> bool) {
     let attempts = async {
         while !condition().await {
             tokio::time::sleep(Duration::from_millis(10)).await;
