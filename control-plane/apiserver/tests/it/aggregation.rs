@@ -142,8 +142,7 @@ async fn what_comes_back_is_what_the_server_behind_has_sent() {
     // Its service goes: from then on nobody waits for it.
     assert_eq!(person.delete("/api/v1/namespaces/default/services/behind").await.code, 200);
     let touched = json!({"metadata": {"labels": {"a": "b"}}}).to_string();
-    let merge = "application/merge-patch+json";
-    person.send(Method::PATCH, &format!("{SERVICES}/v1.behind.io"), merge, touched).await;
+    person.merge(&format!("{SERVICES}/v1.behind.io"), touched).await;
     wait_for("the server behind to be missed", async || {
         let gone = person.get(THINGS).await;
         gone.code == 503 && gone.body == "service unavailable\n"

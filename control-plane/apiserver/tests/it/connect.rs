@@ -5,21 +5,18 @@ use hyper_util::rt::TokioIo;
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::harness::{ANN, Client, Cluster, DEADLINE, node, wait_for};
+use crate::harness::{ANN, Client, Cluster, DEADLINE, named, node, wait_for};
 
 /// A pod `p` with two containers, bound to a node whose agent answers.
 pub async fn pod(cluster: &Cluster) -> Client {
     let port = node::start(&cluster.authority).await;
     let mut admin = cluster.admin().await;
-    let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"}});
-    admin.post("/api/v1/nodes", &node).await;
+    admin.post("/api/v1/nodes", &named("Node", "n1")).await;
     let status = json!({"status": {"addresses": [{"type": "InternalIP", "address": "127.0.0.1"}],
         "daemonEndpoints": {"kubeletEndpoint": {"Port": port}}}});
-    let merge = "application/merge-patch+json";
-    let patched = admin.send(Method::PATCH, "/api/v1/nodes/n1/status", merge, status.to_string()).await;
+    let patched = admin.merge("/api/v1/nodes/n1/status", status.to_string()).await;
     assert_eq!(patched.code, 200, "{:?}", patched.body);
-    let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default"}});
-    admin.post("/api/v1/namespaces/default/serviceaccounts", &account).await;
+    admin.post("/api/v1/namespaces/default/serviceaccounts", &named("ServiceAccount", "default")).await;
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"}, "spec": {"nodeName": "n1",
         "containers": [{"name": "c", "image": "i"}, {"name": "broken", "image": "i"}]}});
     let created = admin.post("/api/v1/namespaces/default/pods", &pod).await;
@@ -47,12 +44,7 @@ async fn logs_come_from_the_agent_with_its_errors() {
 async fn an_upgrade_becomes_an_opaque_tunnel() {
     let cluster = Cluster::start().await;
     let admin = pod(&cluster).await;
-    let mut client = admin
-        .with("connection", "Upgrade")
-        .with("upgrade", "websocket")
-        .with("sec-websocket-version", "13")
-        .with("sec-websocket-key", "x")
-        .with("sec-websocket-protocol", "v5.channel.k8s.io");
+    let mut client = admin.upgrading().with("sec-websocket-protocol", "v5.channel.k8s.io");
     let path = format!("{POD}/exec?container=c&command=ls&command=-l&stdout=true&stdin=true");
     let response = client.open(Method::GET, &path, "", "").await;
     assert_eq!(response.status(), 101);
@@ -77,7 +69,7 @@ async fn running_a_command_needs_the_right_to_create_even_by_get() {
         "subjects": [{"apiGroup": "rbac.authorization.k8s.io", "kind": "User", "name": "ann"}]});
     assert_eq!(admin.post(&format!("{rbac}/roles"), &role).await.code, 201);
     assert_eq!(admin.post(&format!("{rbac}/rolebindings"), &binding).await.code, 201);
-    let mut ann = cluster.without_certificate().await.with("authorization", &format!("Bearer {ANN}"));
+    let mut ann = cluster.with_token(ANN).await;
     let log = format!("{POD}/log?container=c");
     wait_for("the binding to count", async || ann.get(&log).await.code == 200).await;
     let mut ann = ann.with("connection", "Upgrade").with("upgrade", "websocket");

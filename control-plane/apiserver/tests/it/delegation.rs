@@ -72,8 +72,7 @@ async fn a_token_webhook_is_asked_once_about_each_token_that_the_server_does_not
     for (token, user, calls) in
         [("good", "kim", 1), ("bad", "", 1), (crate::harness::ANN, "ann", 0), ("breaks", "", 6)]
     {
-        let mut client =
-            cluster.without_certificate().await.with("authorization", &format!("Bearer {token}"));
+        let mut client = cluster.with_token(token).await;
         assert_eq!([who(&mut client).await, who(&mut client).await], [user, user]);
         let asked = std::mem::take(&mut *asked.lock());
         assert_eq!(asked.len(), calls, "{token}");

@@ -9,7 +9,6 @@ use crate::harness::{Cluster, wait_for};
 
 const SCHEMAS: &str = "/apis/flowcontrol.apiserver.k8s.io/v1/flowschemas";
 const LEVELS: &str = "/apis/flowcontrol.apiserver.k8s.io/v1/prioritylevelconfigurations";
-const MERGE: &str = "application/merge-patch+json";
 
 async fn read(cluster: &Cluster, collection: &str, name: &str) -> Value {
     cluster.admin().await.get(&format!("{collection}/{name}")).await.json()
@@ -60,13 +59,13 @@ async fn the_default_objects_are_there_and_stay() {
 
     let mut admin = cluster.admin().await;
     let later = json!({"spec": {"matchingPrecedence": 77}}).to_string();
-    let refused = admin.send(Method::PATCH, &format!("{SCHEMAS}/catch-all"), MERGE, later.clone()).await;
+    let refused = admin.merge(&format!("{SCHEMAS}/catch-all"), later.clone()).await;
     assert!(
         refused.message().ends_with("spec of 'catch-all' must equal the fixed value"),
         "{}",
         refused.message()
     );
-    assert_eq!(admin.send(Method::PATCH, &format!("{SCHEMAS}/system-nodes"), MERGE, later).await.code, 200);
+    assert_eq!(admin.merge(&format!("{SCHEMAS}/system-nodes"), later).await.code, 200);
     assert_eq!(admin.delete(&format!("{LEVELS}/system")).await.code, 200);
     wait_for("both to be as they were", async || {
         read(&cluster, SCHEMAS, "system-nodes").await["spec"]["matchingPrecedence"] == 500

@@ -9,18 +9,18 @@ use registry::Caller;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
+use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
 
-use crate::harness::{Cluster, DEADLINE};
+use crate::harness::{Cluster, DEADLINE, named};
 
-fn config_maps() -> Option<wire::Resource> {
-    Some(wire::Resource { group: String::new(), version: "v1".into(), resource: "configmaps".into() })
+fn v1(group: &str, resource: &str) -> Option<wire::Resource> {
+    Some(wire::Resource { group: group.into(), version: "v1".into(), resource: resource.into() })
 }
 
 fn create(name: &str) -> wire::CreateRequest {
-    let body = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}});
+    let body = named("ConfigMap", name);
     wire::CreateRequest {
-        resource: config_maps(),
+        resource: v1("", "configmaps"),
         namespace: "default".into(),
         body: body.to_string().into(),
         ..wire::CreateRequest::default()
@@ -29,16 +29,11 @@ fn create(name: &str) -> wire::CreateRequest {
 
 fn get(name: &str) -> wire::GetRequest {
     wire::GetRequest {
-        resource: config_maps(),
+        resource: v1("", "configmaps"),
         namespace: "default".into(),
         name: name.into(),
         ..wire::GetRequest::default()
     }
-}
-
-fn masters(cluster: &Cluster) -> ObjectsClient<Channel> {
-    let caller = Caller { user: "admin".into(), groups: vec!["system:masters".into()], ..Caller::default() };
-    ObjectsClient::new(cluster.handle.local_channel(caller))
 }
 
 fn status(failure: &tonic::Status) -> Status {
@@ -49,7 +44,7 @@ fn status(failure: &tonic::Status) -> Status {
 #[tokio::test]
 async fn the_verbs_work_in_memory() {
     let cluster = Cluster::start().await;
-    let mut client = masters(&cluster);
+    let mut client = ObjectsClient::new(cluster.channel());
     let created: Value =
         serde_json::from_slice(&client.create(create("a")).await.unwrap().get_ref().body).unwrap();
     let again = client.create(create("a")).await.unwrap_err();
@@ -57,7 +52,7 @@ async fn the_verbs_work_in_memory() {
     let got: Value = serde_json::from_slice(&client.get(get("a")).await.unwrap().get_ref().body).unwrap();
     assert_eq!(got["metadata"]["uid"], created["metadata"]["uid"]);
     let patch = wire::PatchRequest {
-        resource: config_maps(),
+        resource: v1("", "configmaps"),
         namespace: "default".into(),
         name: "a".into(),
         r#type: wire::patch_request::Type::Merge.into(),
@@ -66,7 +61,7 @@ async fn the_verbs_work_in_memory() {
     };
     let patched: Value = serde_json::from_slice(&client.patch(patch).await.unwrap().get_ref().body).unwrap();
     assert_eq!(patched["data"]["k"], "v");
-    let list = wire::ListRequest { resource: config_maps(), ..wire::ListRequest::default() };
+    let list = wire::ListRequest { resource: v1("", "configmaps"), ..wire::ListRequest::default() };
     let mut chunks = client.list(list).await.unwrap().into_inner();
     let first = chunks.message().await.unwrap().unwrap();
     assert!(!first.resource_version.is_empty());
@@ -77,7 +72,7 @@ async fn the_verbs_work_in_memory() {
 #[tokio::test]
 async fn a_batch_answers_each_write_in_order() {
     let cluster = Cluster::start().await;
-    let mut client = masters(&cluster);
+    let mut client = ObjectsClient::new(cluster.channel());
     let writes = ["a", "b", "a"].map(|name| wire::Write { request: Some(OneWrite::Create(create(name))) });
     let answer = client.batch(wire::BatchRequest { writes: writes.to_vec() }).await.unwrap().into_inner();
     let outcomes: Vec<bool> =
@@ -90,13 +85,13 @@ async fn a_batch_answers_each_write_in_order() {
 #[tokio::test]
 async fn many_watches_share_one_stream() {
     let cluster = Cluster::start().await;
-    let mut client = masters(&cluster);
+    let mut client = ObjectsClient::new(cluster.channel());
     client.create(create("old")).await.unwrap();
     let (requests, stream) = mpsc::channel(8);
     let start = |id, selector: &str| wire::WatchRequest {
         watch_id: id,
         action: Some(Action::Start(wire::WatchStart {
-            resource: config_maps(),
+            resource: v1("", "configmaps"),
             namespace: "default".into(),
             field_selector: selector.into(),
             send_initial_events: true,
@@ -139,8 +134,7 @@ async fn many_watches_share_one_stream() {
 #[tokio::test]
 async fn a_local_channel_is_authorized_like_any_other() {
     let cluster = Cluster::start().await;
-    let caller = Caller { user: "plugin".into(), ..Caller::default() };
-    let mut client = ObjectsClient::new(cluster.handle.local_channel(caller));
+    let mut client = ObjectsClient::new(cluster.channel_as("plugin", &[]));
     let refused = client.create(create("a")).await.unwrap_err();
     assert_eq!(refused.code(), tonic::Code::PermissionDenied);
     assert!(
@@ -161,13 +155,9 @@ async fn a_client_certificate_is_the_identity_over_tls() {
     let endpoint =
         Endpoint::from_shared(format!("https://{}", cluster.address)).unwrap().tls_config(tls).unwrap();
     let mut client = ObjectsClient::new(endpoint.connect().await.unwrap());
-    let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"}});
+    let node = named("Node", "n1");
     let request = |node: &Value| wire::CreateRequest {
-        resource: Some(wire::Resource {
-            group: String::new(),
-            version: "v1".into(),
-            resource: "nodes".into(),
-        }),
+        resource: v1("", "nodes"),
         body: node.to_string().into(),
         ..wire::CreateRequest::default()
     };
@@ -194,8 +184,7 @@ async fn without_credentials_there_is_no_answer() {
 async fn a_node_sees_of_the_pods_of_others_only_what_network_policies_need() {
     let cluster = Cluster::start().await;
     let mut admin = cluster.admin().await;
-    let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default"}});
-    admin.post("/api/v1/namespaces/default/serviceaccounts", &account).await;
+    admin.post("/api/v1/namespaces/default/serviceaccounts", &named("ServiceAccount", "default")).await;
     let mut create_pod = async |name: &str| {
         let ports = json!([{"name": "web", "containerPort": 80}, {"containerPort": 81}]);
         let container = json!({"name": "hidden", "image": "hidden", "env": [{"name": "A", "value": "hidden"}], "ports": ports});
@@ -214,16 +203,9 @@ async fn a_node_sees_of_the_pods_of_others_only_what_network_policies_need() {
         let ports = json!([{"name": "web", "protocol": "TCP", "containerPort": 80}]);
         assert_eq!(pod["spec"]["containers"], json!([{"ports": ports}]));
     };
-    let client = |user: &str, group: &str| {
-        let caller = Caller { user: user.into(), groups: vec![group.into()], ..Caller::default() };
-        ObjectsClient::new(cluster.handle.local_channel(caller))
-    };
+    let client = |user: &str, group: &str| ObjectsClient::new(cluster.channel_as(user, &[group]));
     let list = |group: &str, resource: &str| wire::ListRequest {
-        resource: Some(wire::Resource {
-            group: group.into(),
-            version: "v1".into(),
-            resource: resource.into(),
-        }),
+        resource: v1(group, resource),
         ..wire::ListRequest::default()
     };
     let addresses = list("networking.kontiki.io", "podaddresses");
@@ -254,17 +236,12 @@ async fn a_node_sees_of_the_pods_of_others_only_what_network_policies_need() {
 async fn a_watch_of_the_addresses_of_nodes_hears_of_no_heartbeat() {
     let cluster = Cluster::start().await;
     let mut admin = cluster.admin().await;
-    let created = admin
-        .post("/api/v1/nodes", &json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n2"}}))
-        .await;
+    let created = admin.post("/api/v1/nodes", &named("Node", "n2")).await;
     assert_eq!(created.code, 201);
-    let caller =
-        Caller { user: "system:node:n1".into(), groups: vec!["system:nodes".into()], ..Caller::default() };
-    let mut node = ObjectsClient::new(cluster.handle.local_channel(caller));
+    let mut node = ObjectsClient::new(cluster.channel_as("system:node:n1", &["system:nodes"]));
     let mut watches = Vec::new();
     for selector in ["!watch.kontiki.io/addresses-only", "!watch.kontiki.io/addresses-and-readiness-only"] {
-        let resource =
-            Some(wire::Resource { group: String::new(), version: "v1".into(), resource: "nodes".into() });
+        let resource = v1("", "nodes");
         let start =
             wire::WatchStart { resource, label_selector: selector.into(), ..wire::WatchStart::default() };
         let requests =
@@ -277,9 +254,7 @@ async fn a_watch_of_the_addresses_of_nodes_hears_of_no_heartbeat() {
     for status in [ready(1), ready(2), json!({"addresses": [{"type": "InternalIP", "address": "192.0.2.2"}]})]
     {
         let patch = json!({"status": status}).to_string();
-        let answer = admin
-            .send(http::Method::PATCH, "/api/v1/nodes/n2/status", "application/merge-patch+json", patch)
-            .await;
+        let answer = admin.merge("/api/v1/nodes/n2/status", patch).await;
         assert_eq!(answer.code, 200, "{}", answer.message());
     }
     for (mut watch, expect) in watches.into_iter().zip([1, 2]) {

@@ -1,8 +1,6 @@
 //! `metrics.k8s.io`, measured at a node agent.
 
-use http::Method;
 use proto::objects::{ReadRequest, objects_client::ObjectsClient};
-use registry::Caller;
 use serde_json::{Value, json};
 
 use crate::{
@@ -36,9 +34,7 @@ async fn what_pods_and_nodes_use_is_measured_when_somebody_asks() {
     let rows = table.get(&format!("{METRICS}/pods")).await.json()["rows"].clone();
     assert_eq!(rows[0]["cells"].as_array().unwrap()[..3], [json!("p"), json!("500m"), json!("4Ki")]);
 
-    let caller =
-        Caller { user: "controller".into(), groups: vec!["system:masters".into()], ..Caller::default() };
-    let mut plugin = ObjectsClient::new(cluster.handle.local_channel(caller));
+    let mut plugin = ObjectsClient::new(cluster.channel_as("controller", &["system:masters"]));
     let path = format!("{METRICS}/namespaces/default/pods?labelSelector=%21x");
     let read = plugin.read(ReadRequest { path }).await.unwrap().into_inner().body;
     let read: Value = serde_json::from_slice(&read).unwrap();
@@ -57,8 +53,7 @@ async fn an_extension_server_takes_the_metrics_over() {
     assert_eq!(admin.get(service).await.json()["status"]["conditions"][0]["reason"], "Local");
     assert_eq!(admin.get(&format!("{METRICS}/nodes")).await.json()["items"], json!([]));
     let theirs = json!({"spec": {"service": {"name": "metrics-server", "namespace": "kube-system"}}});
-    let merge = "application/merge-patch+json";
-    assert_eq!(admin.send(Method::PATCH, service, merge, theirs.to_string()).await.code, 200);
+    assert_eq!(admin.merge(service, theirs.to_string()).await.code, 200);
     let nodes = format!("{METRICS}/nodes");
     // Nobody is behind it here.
     wait_for("its server to be asked", async || admin.get(&nodes).await.code == 503).await;

@@ -83,8 +83,7 @@ async fn a_plugin_has_just_its_declared_rights_from_its_first_request() {
 async fn the_controller_manager_can_give_controllers_their_identities_by_impersonation() {
     const USER: &str = "system:kube-controller-manager";
     let cluster = Cluster::start().await;
-    let own =
-        Remote::from_channel(cluster.handle.local_channel(Caller { user: USER.into(), ..Caller::default() }));
+    let own = Remote::from_channel(cluster.channel_as(USER, &[]));
     let granter = Identity::service_account("kube-system", "kontiki-plugin-supervisor");
     let supervisor = Supervisor::new("test", Arc::new(own.impersonating(granter.name(), &granter.groups())));
     let supervisor = supervisor.identities(move |who: &Identity| {

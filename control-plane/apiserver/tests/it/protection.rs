@@ -9,7 +9,7 @@ use registry::encryption::{Encryption, new_configuration};
 use serde_json::json;
 use tokio::{io::AsyncReadExt as _, net::TcpStream};
 
-use crate::harness::{ANN, Cluster, DEADLINE, wait_for};
+use crate::harness::{ANN, Cluster, DEADLINE, named, wait_for};
 
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 
@@ -17,8 +17,6 @@ const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 async fn the_removal_of_a_node_ends_the_tokens_of_its_pods_and_is_for_administrators() {
     let cluster = Cluster::start().await;
     let mut admin = cluster.admin().await;
-    let named =
-        |kind: &str, name: &str| json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": name}});
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"},
         "spec": {"nodeName": "n1", "serviceAccountName": "bot", "containers": [{"name": "c", "image": "i"}]}});
     let editor = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRoleBinding", "metadata": {"name": "ann"},
@@ -64,8 +62,6 @@ async fn a_watch_ends_plainly_when_its_token_no_longer_counts_and_others_go_on()
     const ACCOUNTS: &str = "/api/v1/namespaces/default/serviceaccounts";
     let cluster = Cluster::start().await;
     let mut admin = cluster.admin().await;
-    let named =
-        |kind: &str, name: &str| json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": name}});
     // The right is the group's, so it outlasts the account.
     let binding = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRoleBinding", "metadata": {"name": "bots"},
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "cluster-admin"},
@@ -114,25 +110,17 @@ async fn a_node_leaves_room_for_its_removal() {
             "status": {"images": [{"names": ["x".repeat(image)]}]}})
     };
     assert_eq!(node.post("/api/v1/nodes", &with(1_000, 1_000)).await.code, 201);
-    let merge = "application/merge-patch+json";
     for (path, full) in
         [("/api/v1/nodes/n1", with(200_000, 1)), ("/api/v1/nodes/n1/status", with(1, 1_000_000))]
     {
-        let refused = node.send(Method::PATCH, path, merge, full.to_string()).await;
+        let refused = node.merge(path, full.to_string()).await;
         assert!(refused.message().contains("this large"), "{path}: {}", refused.code);
     }
     // What others have written does not lock the node out.
-    let written = cluster
-        .admin()
-        .await
-        .send(Method::PATCH, "/api/v1/nodes/n1", merge, with(200_000, 1).to_string())
-        .await;
+    let written = cluster.admin().await.merge("/api/v1/nodes/n1", with(200_000, 1).to_string()).await;
     assert_eq!(written.code, 200);
     let status = json!({"status": {"images": [{"names": ["x".repeat(2_000)]}]}});
-    assert_eq!(
-        node.send(Method::PATCH, "/api/v1/nodes/n1/status", merge, status.to_string()).await.code,
-        200
-    );
+    assert_eq!(node.merge("/api/v1/nodes/n1/status", status.to_string()).await.code, 200);
 }
 
 #[tokio::test]
@@ -143,8 +131,7 @@ async fn an_operator_sees_what_is_encrypted_and_encrypts_it_anew() {
     let encryption = Encryption::open(&file, Box::new(key_service::connect)).unwrap();
     let cluster = Cluster::start_with(Options::default(), encryption).await;
     let mut admin = cluster.admin().await;
-    let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "s"}});
-    assert_eq!(admin.post(SECRETS, &secret).await.code, 201);
+    assert_eq!(admin.post(SECRETS, &named("Secret", "s")).await.code, 201);
     let seen = admin.get("/kontiki/encryption").await.json();
     assert_eq!((&seen["keys"][0]["writes"], &seen["outdated"]), (&json!(["secrets"]), &json!(0)), "{seen}");
     // The server may have stored the Secret of its front proxy by now.
@@ -163,7 +150,7 @@ async fn silent_connections_keep_nobody_out() {
     options.strangers_max = 8;
     let cluster = Cluster::start_with(options, Encryption::default()).await;
     let mut node = cluster.as_user("system:node:n", &["system:nodes"]).await;
-    let mut ann = cluster.without_certificate().await.with("authorization", &format!("Bearer {ANN}"));
+    let mut ann = cluster.with_token(ANN).await;
     assert_eq!(ann.get("/version").await.code, 200);
     let mut silent = Vec::new();
     for _ in 0..100 {

@@ -6,14 +6,14 @@ use http::Method;
 use http_body_util::BodyExt as _;
 use kontiki_apiserver::Options;
 use proto::objects::{self as wire, objects_client::ObjectsClient, watch_request::Action};
-use registry::{Caller, encryption::Encryption};
+use registry::encryption::Encryption;
 use serde_json::{Value, json};
 use tokio::{io::AsyncWriteExt as _, sync::mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::{
     connect::{POD, pod},
-    harness::{Cluster, DEADLINE, wait_for},
+    harness::{Cluster, DEADLINE, named, wait_for},
 };
 
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
@@ -116,14 +116,12 @@ async fn a_watch_leaves_a_record_when_it_ends() {
     let mut admin = cluster.admin().await;
     let mut body = admin.open(Method::GET, &path, "", "").await.into_body();
     log.wait_for(&path, &[(STARTED, 200)]).await;
-    let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "s"}});
-    cluster.admin().await.post(SECRETS, &secret).await;
+    cluster.admin().await.post(SECRETS, &named("Secret", "s")).await;
     tokio::time::timeout(DEADLINE, body.frame()).await.expect("an event").unwrap().unwrap();
     drop((body, admin));
     log.wait_for(&path, &[(STARTED, 200), (COMPLETE, 200)]).await;
 
-    let caller = Caller { user: "plugin".into(), groups: vec!["system:masters".into()], ..Caller::default() };
-    let mut plugin = ObjectsClient::new(cluster.handle.local_channel(caller));
+    let mut plugin = ObjectsClient::new(cluster.channel_as("plugin", &["system:masters"]));
     let (requests, stream) = mpsc::channel(1);
     let mut events = plugin.watch(ReceiverStream::new(stream)).await.unwrap().into_inner();
     let resource = wire::Resource { group: String::new(), version: "v1".into(), resource: "secrets".into() };
@@ -147,8 +145,7 @@ async fn a_watch_leaves_a_record_when_it_ends() {
 #[tokio::test]
 async fn a_shell_leaves_a_record_when_it_ends() {
     let (cluster, log) = recorded().await;
-    let admin = pod(&cluster).await.with("connection", "Upgrade").with("upgrade", "websocket");
-    let mut admin = admin.with("sec-websocket-version", "13").with("sec-websocket-key", "x");
+    let mut admin = pod(&cluster).await.upgrading();
     let path = format!("{POD}/exec?container=c&command=sh&stdout=true");
     let tunnel = hyper::upgrade::on(admin.open(Method::GET, &path, "", "").await).await.unwrap();
     log.wait_for(&path, &[(STARTED, 101)]).await;

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint};
 use tonic_reflection::pb::{v1, v1alpha};
 
-use crate::harness::{ANN, Cluster, DEADLINE, wait_for};
+use crate::harness::{ANN, Cluster, DEADLINE, named, wait_for};
 
 fn with_token(cluster: &Cluster, token: Token) -> Remote {
     let ca = cluster.authority.certificate().as_bytes().to_vec();
@@ -76,9 +76,7 @@ async fn a_revoked_token_opens_no_further_watch_on_its_stream() {
     const ACCOUNTS: &str = "/api/v1/namespaces/default/serviceaccounts";
     let cluster = Cluster::start().await;
     let mut admin = cluster.admin().await;
-    admin
-        .post(ACCOUNTS, &json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "robot"}}))
-        .await;
+    admin.post(ACCOUNTS, &named("ServiceAccount", "robot")).await;
     let binding = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRoleBinding", "metadata": {"name": "robot"},
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "cluster-admin"},
         "subjects": [{"kind": "ServiceAccount", "namespace": "default", "name": "robot"}]});

@@ -14,7 +14,7 @@ use tokio_tungstenite::{
 
 use crate::{
     connect,
-    harness::{Answer, Client, Cluster, DEADLINE, wait_for},
+    harness::{Answer, Client, Cluster, DEADLINE, named, wait_for},
 };
 
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
@@ -180,11 +180,6 @@ async fn socket(mut client: Client, path: &str) -> WebSocketStream<TokioIo<hyper
     WebSocketStream::from_raw_socket(upgraded, Role::Client, None).await
 }
 
-fn upgrading(client: Client) -> Client {
-    let client = client.with("connection", "Upgrade").with("upgrade", "websocket");
-    client.with("sec-websocket-version", "13").with("sec-websocket-key", "dGhlIHNhbXBsZSBub25jZQ==")
-}
-
 async fn next(socket: &mut WebSocketStream<TokioIo<hyper::upgrade::Upgraded>>) -> Message {
     tokio::time::timeout(DEADLINE, socket.next()).await.expect("in time").expect("a message").unwrap()
 }
@@ -194,7 +189,7 @@ async fn a_watch_speaks_through_a_websocket() {
     let cluster = Cluster::start().await;
     let mut admin = cluster.admin().await;
     let path = format!("{CONFIG_MAPS}?watch=true&fieldSelector=metadata.name%3Da");
-    let mut watch = socket(upgrading(cluster.admin().await), &path).await;
+    let mut watch = socket(cluster.admin().await.upgrading(), &path).await;
     admin.post(CONFIG_MAPS, &config_map("a")).await;
     let Message::Text(event) = next(&mut watch).await else { panic!("JSON is text") };
     let event: Value = serde_json::from_str(&event).unwrap();
@@ -206,7 +201,7 @@ async fn a_log_speaks_through_a_websocket() {
     let cluster = Cluster::start().await;
     let admin = connect::pod(&cluster).await;
     let path = format!("{}/log?container=c", connect::POD);
-    let client = upgrading(admin).with("sec-websocket-protocol", "binary.k8s.io");
+    let client = admin.upgrading().with("sec-websocket-protocol", "binary.k8s.io");
     let mut log = socket(client, &path).await;
     let mut messages = Vec::new();
     while let Message::Binary(message) = next(&mut log).await {
@@ -234,8 +229,7 @@ async fn a_token_is_good_until_its_account_goes() {
     let cluster = Cluster::start().await;
     let mut admin = cluster.admin().await;
     let accounts = "/api/v1/namespaces/default/serviceaccounts";
-    let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "bot"}});
-    assert_eq!(admin.post(accounts, &account).await.code, 201);
+    assert_eq!(admin.post(accounts, &named("ServiceAccount", "bot")).await.code, 201);
     let request = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}});
     let token = admin.post(&format!("{accounts}/bot/token"), &request).await.json();
     let bearer = format!("Bearer {}", token["status"]["token"].as_str().unwrap());
@@ -244,7 +238,7 @@ async fn a_token_is_good_until_its_account_goes() {
         assert_eq!(bot.get("/version").await.code, 200);
     }
     let labels = r#"{"metadata":{"labels":{"a":"b"}}}"#;
-    admin.send(Method::PATCH, &format!("{accounts}/bot"), "application/merge-patch+json", labels).await;
+    admin.merge(&format!("{accounts}/bot"), labels).await;
     assert_eq!(bot.get("/version").await.code, 200);
     admin.delete(&format!("{accounts}/bot")).await;
     wait_for("the token to be refused", async || bot.get("/version").await.code == 401).await;

@@ -4,7 +4,7 @@ use http::Method;
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
 
-use crate::harness::{ANN, Cluster, DEADLINE, wait_for};
+use crate::harness::{ANN, Cluster, DEADLINE, named, wait_for};
 
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
@@ -31,8 +31,7 @@ async fn an_object_lives_through_all_verbs() {
     let stale = admin.put(&path, &changed).await;
     assert_eq!((stale.code.as_u16(), stale.json()["reason"].as_str()), (409, Some("Conflict")));
 
-    let merge =
-        admin.send(Method::PATCH, &path, "application/merge-patch+json", r#"{"data":{"n":"3"}}"#).await;
+    let merge = admin.merge(&path, r#"{"data":{"n":"3"}}"#).await;
     assert_eq!(merge.json()["data"], json!({"k": "2", "n": "3"}), "{:?}", merge.body);
     let patch = r#"[{"op":"remove","path":"/data/k"}]"#;
     let patched = admin.send(Method::PATCH, &path, "application/json-patch+json", patch).await;
@@ -82,7 +81,7 @@ async fn what_cannot_be_understood_is_refused_with_upstreams_codes() {
     let mut picky = cluster.admin().await.with("accept", "text/html");
     assert_eq!(picky.get(CONFIG_MAPS).await.code, 406);
     let force = format!("{CONFIG_MAPS}/x?force=true");
-    let answer = admin.send(Method::PATCH, &force, "application/merge-patch+json", "{}").await;
+    let answer = admin.merge(&force, "{}").await;
     assert_eq!(answer.code, 422);
     let nameless =
         admin.send(Method::PATCH, &format!("{CONFIG_MAPS}/x"), "application/apply-patch+yaml", "{}").await;
@@ -121,7 +120,7 @@ async fn a_write_is_judged_in_one_order() {
     let cluster = Cluster::start().await;
     let nameless = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "No Name"}});
     let nowhere = "/api/v1/namespaces/none/configmaps";
-    let mut ann = cluster.without_certificate().await.with("authorization", &format!("Bearer {ANN}"));
+    let mut ann = cluster.with_token(ANN).await;
     let mut admin = cluster.admin().await;
     assert_eq!(
         cluster.without_certificate().await.post(nowhere, &nameless).await.code,
@@ -167,7 +166,7 @@ async fn rights_come_from_roles_and_refusals_read_as_upstreams() {
     assert_eq!(escalated.code, 403);
     assert!(escalated.message().contains("is attempting to grant RBAC permissions not currently held"));
     let patch = r#"{"rules":[{"apiGroups":["*"],"resources":["*"],"verbs":["*"]}]}"#;
-    let patched = ann.send(Method::PATCH, &format!("{roles}/r"), "application/merge-patch+json", patch).await;
+    let patched = ann.merge(&format!("{roles}/r"), patch).await;
     assert_eq!(patched.code, 403, "{:?}", patched.body);
 }
 
@@ -181,7 +180,7 @@ async fn impersonation_needs_the_right_to_it() {
     assert_eq!(answer.code, 201, "{:?}", answer.body);
     let user = answer.json()["status"]["userInfo"].clone();
     assert_eq!((&user["username"], &user["groups"][0]), (&json!("bob"), &json!("ops")));
-    let ann = cluster.without_certificate().await.with("authorization", &format!("Bearer {ANN}"));
+    let ann = cluster.with_token(ANN).await;
     let mut ann = ann.with("impersonate-user", "bob");
     assert_eq!(
         ann.get("/api").await.message(),
@@ -240,8 +239,7 @@ async fn a_service_account_token_lives_as_long_as_its_account() {
     let cluster = Cluster::start().await;
     let mut admin = cluster.admin().await;
     let accounts = "/api/v1/namespaces/default/serviceaccounts";
-    let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "bot"}});
-    assert_eq!(admin.post(accounts, &account).await.code, 201);
+    assert_eq!(admin.post(accounts, &named("ServiceAccount", "bot")).await.code, 201);
     let request = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {"expirationSeconds": 600}});
     let issued = admin.post(&format!("{accounts}/bot/token"), &request).await;
     assert_eq!(issued.code, 201, "{:?}", issued.body);
@@ -251,7 +249,7 @@ async fn a_service_account_token_lives_as_long_as_its_account() {
     let reviews = "/apis/authentication.k8s.io/v1/tokenreviews";
     let status = admin.post(reviews, &review).await.json()["status"].clone();
     assert_eq!(status["user"]["username"], "system:serviceaccount:default:bot", "{status}");
-    let mut bot = cluster.without_certificate().await.with("authorization", &format!("Bearer {token}"));
+    let mut bot = cluster.with_token(&token).await;
     assert_eq!(bot.get("/api/v1/pods").await.code, 403);
     admin.delete(&format!("{accounts}/bot")).await;
     wait_for("the token to die", async || bot.get("/api/v1/pods").await.code == 401).await;
@@ -262,15 +260,12 @@ async fn a_node_reaches_only_what_its_pods_refer_to() {
     let cluster = Cluster::start().await;
     let mut admin = cluster.admin().await;
     for name in ["used", "other"] {
-        let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}});
-        assert_eq!(admin.post("/api/v1/namespaces/default/secrets", &secret).await.code, 201);
+        assert_eq!(admin.post("/api/v1/namespaces/default/secrets", &named("Secret", name)).await.code, 201);
     }
     for node in ["n1", "n2"] {
-        let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": node}});
-        assert_eq!(admin.post("/api/v1/nodes", &node).await.code, 201);
+        assert_eq!(admin.post("/api/v1/nodes", &named("Node", node)).await.code, 201);
     }
-    let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default"}});
-    admin.post("/api/v1/namespaces/default/serviceaccounts", &account).await;
+    admin.post("/api/v1/namespaces/default/serviceaccounts", &named("ServiceAccount", "default")).await;
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"}, "spec": {"nodeName": "n1",
         "containers": [{"name": "c", "image": "i"}], "volumes": [{"name": "v", "secret": {"secretName": "used"}}]}});
     let pods = "/api/v1/namespaces/default/pods";
@@ -288,17 +283,16 @@ async fn a_node_reaches_only_what_its_pods_refer_to() {
     assert_eq!(n1.get("/api/v1/nodes").await.code, 200);
     assert_eq!(n2.get(&format!("{pods}/p")).await.code, 403);
     let status = r#"{"status":{"phase":"Running"}}"#;
-    let merge = "application/merge-patch+json";
-    assert_eq!(n2.send(Method::PATCH, &format!("{pods}/p/status"), merge, status).await.code, 403);
-    let patched = n1.send(Method::PATCH, &format!("{pods}/p/status"), merge, status).await;
+    assert_eq!(n2.merge(&format!("{pods}/p/status"), status).await.code, 403);
+    let patched = n1.merge(&format!("{pods}/p/status"), status).await;
     assert_eq!(patched.code, 200, "{:?}", patched.body);
-    assert_eq!(n1.send(Method::PATCH, "/api/v1/nodes/n2/status", merge, "{}").await.code, 403);
+    assert_eq!(n1.merge("/api/v1/nodes/n2/status", "{}").await.code, 403);
 
     let requests = "/apis/certificates.k8s.io/v1/namespaces/default/podcertificaterequests";
     let of_n1 = format!("{requests}?fieldSelector=spec.nodeName%3Dn1");
     assert_eq!([n1.get(&of_n1).await.code, n2.get(&of_n1).await.code], [200, 403]);
     assert_eq!(n1.get(requests).await.code, 403);
-    assert_eq!(n1.send(Method::PATCH, &format!("{requests}/r/status"), merge, "{}").await.code, 403);
+    assert_eq!(n1.merge(&format!("{requests}/r/status"), "{}").await.code, 403);
     assert_eq!(n1.get("/apis/certificates.k8s.io/v1/clustertrustbundles").await.code, 200);
 
     // What a storage driver needs to know of a volume goes to the nodes whose pods have it.

@@ -11,7 +11,7 @@ use kontiki_apiserver::pki;
 use serde_json::{Value, json};
 use tokio::{net::TcpListener, sync::mpsc};
 
-use crate::harness::{Cluster, https, wait_for};
+use crate::harness::{Cluster, https, named, wait_for};
 
 /// A webhook that refuses config maps named `bad`, and never answers about those named `slow`. Says which connection a call came by.
 async fn serve(authority: &pki::Authority) -> (SocketAddr, mpsc::UnboundedReceiver<usize>) {
@@ -50,10 +50,6 @@ fn configuration(name: &str, address: SocketAddr, bundle: Option<&str>) -> Value
 const CONFIGURATIONS: &str = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
-fn map(name: &str) -> Value {
-    json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}})
-}
-
 #[tokio::test]
 async fn a_webhook_is_called_over_tls_and_has_its_time() {
     let cluster = Cluster::start().await;
@@ -62,16 +58,19 @@ async fn a_webhook_is_called_over_tls_and_has_its_time() {
     let bundle = cluster.authority.certificate();
     let created = admin.post(CONFIGURATIONS, &configuration("a", address, Some(bundle))).await;
     assert_eq!(created.code, 201, "{:?}", created.body);
-    wait_for("the webhook to refuse", async || admin.post(MAPS, &map("bad")).await.code == 400).await;
-    let refused = admin.post(MAPS, &map("bad")).await.message();
+    wait_for("the webhook to refuse", async || {
+        admin.post(MAPS, &named("ConfigMap", "bad")).await.code == 400
+    })
+    .await;
+    let refused = admin.post(MAPS, &named("ConfigMap", "bad")).await.message();
     assert_eq!(refused, "admission webhook \"v.x.io\" denied the request: not this one");
-    assert_eq!(admin.post(MAPS, &map("good")).await.code, 201);
+    assert_eq!(admin.post(MAPS, &named("ConfigMap", "good")).await.code, 201);
     let (mut count, mut last) = (0, 0);
     while let Ok(connection) = calls.try_recv() {
         (count, last) = (count + 1, connection);
     }
     assert!(count >= 3 && last == 0, "{count} calls, the last by connection {last}");
-    let late = admin.post(MAPS, &map("slow")).await;
+    let late = admin.post(MAPS, &named("ConfigMap", "slow")).await;
     assert_eq!(late.code, 500);
     let why = format!(
         "failed to call webhook: Post \"https://{address}/judge?timeout=1s\": context deadline exceeded"
@@ -85,8 +84,11 @@ async fn a_webhook_must_show_a_certificate_that_is_trusted() {
     let (address, _calls) = serve(&cluster.authority).await;
     let mut admin = cluster.admin().await;
     admin.post(CONFIGURATIONS, &configuration("a", address, None)).await;
-    wait_for("the webhook to be asked", async || admin.post(MAPS, &map("a")).await.code == 500).await;
-    let why = admin.post(MAPS, &map("b")).await.message();
+    wait_for("the webhook to be asked", async || {
+        admin.post(MAPS, &named("ConfigMap", "a")).await.code == 500
+    })
+    .await;
+    let why = admin.post(MAPS, &named("ConfigMap", "b")).await.message();
     let expected = "tls: failed to verify certificate: x509: certificate signed by unknown authority";
     assert!(why.ends_with(expected), "{why}");
 }

@@ -13,11 +13,12 @@ use kontiki_apiserver::{ClientCertificate, Handle, Options, Pem, Server, StaticT
 use registry::{Registry, encryption::Encryption};
 use rustls::{ClientConfig, RootCertStore, crypto::aws_lc_rs};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject};
-use serde_json::Value;
+use serde_json::{Value, json};
 use store_client::memory::MemoryKv;
 use tokio::{net::TcpStream, task::JoinHandle};
 use tokio_rustls::client::TlsStream;
 use tokio_util::sync::{CancellationToken, DropGuard};
+use tonic::transport::Channel;
 
 /// How long anything may take before a test fails.
 pub const DEADLINE: Duration = Duration::from_secs(20);
@@ -87,12 +88,16 @@ impl Cluster {
     }
 
     /// An in-memory gRPC channel of the administrator.
-    pub fn channel(&self) -> tonic::transport::Channel {
-        let groups = vec!["system:masters".into()];
-        self.handle.local_channel(registry::Caller { user: "admin".into(), groups, ..Default::default() })
+    pub fn channel(&self) -> Channel {
+        self.channel_as("admin", &["system:masters"])
     }
 
-    /// The gRPC client over that channel.
+    pub fn channel_as(&self, user: &str, groups: &[&str]) -> Channel {
+        let groups = groups.iter().map(ToString::to_string).collect();
+        self.handle.local_channel(registry::Caller { user: user.into(), groups, ..Default::default() })
+    }
+
+    /// The gRPC client of the administrator.
     pub fn remote(&self) -> client::grpc::Remote {
         client::grpc::Remote::from_channel(self.channel())
     }
@@ -110,6 +115,10 @@ impl Cluster {
 
     pub async fn without_certificate(&self) -> Client {
         Client::connect(self, None).await
+    }
+
+    pub async fn with_token(&self, token: &str) -> Client {
+        self.without_certificate().await.with("authorization", &format!("Bearer {token}"))
     }
 }
 
@@ -165,6 +174,12 @@ impl Client {
         self
     }
 
+    /// Adds the headers of a WebSocket handshake, with the sample key of RFC 6455.
+    pub fn upgrading(self) -> Self {
+        let client = self.with("connection", "Upgrade").with("upgrade", "websocket");
+        client.with("sec-websocket-version", "13").with("sec-websocket-key", "dGhlIHNhbXBsZSBub25jZQ==")
+    }
+
     pub async fn open(
         &mut self,
         method: Method,
@@ -207,9 +222,18 @@ impl Client {
         self.send(Method::PUT, path, "application/json", body.to_string()).await
     }
 
+    pub async fn merge(&mut self, path: &str, patch: impl Into<Bytes>) -> Answer {
+        self.send(Method::PATCH, path, "application/merge-patch+json", patch).await
+    }
+
     pub async fn delete(&mut self, path: &str) -> Answer {
         self.send(Method::DELETE, path, "", "").await
     }
+}
+
+/// An object of the core group that has only a name.
+pub fn named(kind: &str, name: &str) -> Value {
+    json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": name}})
 }
 
 /// Tries until `condition` holds.
