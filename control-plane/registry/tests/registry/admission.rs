@@ -1,10 +1,10 @@
 //! Namespaces, service accounts, priorities, ranges, nodes.
 
 use api::{Reason, objects::Target};
-use registry::{Caller, PatchBody, WriteOptions};
+use registry::{PatchBody, WriteOptions};
 use serde_json::json;
 
-use crate::support::{World, at, config_map, gvr, pod, world};
+use crate::support::{World, as_node, at, config_map, gvr, pod, world};
 
 #[tokio::test]
 async fn a_namespace_must_exist() {
@@ -86,14 +86,10 @@ async fn what_a_limit_range_does_not_say_follows_from_what_it_says() {
 #[tokio::test]
 async fn a_node_writes_only_what_is_its_own() {
     let world = world().await;
-    let node =
-        Caller { user: "system:node:n1".into(), groups: vec!["system:nodes".into()], ..Caller::default() };
-    let options = World::strict();
-    let create = |name: &'static str| {
-        let (world, node, options) = (&world, &node, &options);
-        async move {
-            world.registry.create(node, &at("nodes", ""), json!({"metadata": {"name": name}}), options).await
-        }
+    let node = as_node("n1");
+    let create = async |name: &str| {
+        let object = json!({"metadata": {"name": name}});
+        world.registry.create(&node, &at("nodes", ""), object, &World::strict()).await
     };
     let own = create("n1").await.unwrap();
     assert!(std::str::from_utf8(&own.json).unwrap().contains("node.kubernetes.io/not-ready"));
@@ -108,7 +104,6 @@ async fn a_node_writes_only_what_is_its_own() {
     let refused =
         world.registry.patch(&node, &status, running(), &WriteOptions::default()).await.unwrap_err();
     assert!(refused.message.contains("can only update pod status for pods with spec.nodeName set to itself"));
-    let binding = json!({"metadata": {"name": "p"}, "target": {"kind": "Node", "name": "n1"}});
-    world.create_at(&at("pods", "p").subresource("binding"), binding).await.unwrap();
+    world.bind("p", "n1").await.unwrap();
     world.registry.patch(&node, &status, running(), &WriteOptions::default()).await.unwrap();
 }

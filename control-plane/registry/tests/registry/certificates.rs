@@ -6,14 +6,10 @@ use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, KeyPair};
 use registry::{Caller, PatchBody, WriteOptions};
 use serde_json::{Value, json};
 
-use crate::support::{self, World, world};
+use crate::support::{self, World, as_node, world};
 
 fn at(name: &str) -> Target {
-    Target::new(
-        GroupVersionResource::new("certificates.k8s.io", "v1", "certificatesigningrequests"),
-        "",
-        name,
-    )
+    of("certificatesigningrequests", "", name)
 }
 
 fn request(signer: &str, group: &str) -> Value {
@@ -61,8 +57,8 @@ async fn deciding_needs_a_right_for_the_signer() {
     );
     let approved = world.patch(&target, approve()).await.unwrap();
     assert!(approved["status"]["conditions"][0]["lastUpdateTime"].is_string());
-    let removed = PatchBody::Merge(json!({"status": {"conditions": []}}));
-    assert_eq!(world.patch(&target, removed).await.unwrap_err().code, 422);
+    let removed = json!({"status": {"conditions": []}});
+    assert_eq!(world.merge(&target, removed).await.unwrap_err().code, 422);
 }
 
 #[tokio::test]
@@ -148,15 +144,8 @@ async fn a_node_asks_only_for_what_its_pods_name() {
     ] {
         let mut request = json!({"metadata": {"name": "r"}, "spec": spec});
         request["spec"].as_object_mut().unwrap().extend(change.as_object().unwrap().clone());
-        let node = Caller {
-            user: format!("system:node:{node}"),
-            groups: vec!["system:nodes".into()],
-            ..Caller::default()
-        };
-        let made = world
-            .registry
-            .create(&node, &of("podcertificaterequests", "d", ""), request, &World::strict())
-            .await;
+        let target = of("podcertificaterequests", "d", "");
+        let made = world.registry.create(&as_node(node), &target, request, &World::strict()).await;
         let refusal = made.err().map(|status| status.message).unwrap_or_default();
         assert!(refusal.contains(expect) && refusal.is_empty() == expect.is_empty(), "{change}: {refusal}");
     }

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use api::{
-    GroupVersionResource, Status,
+    GroupVersionResource,
     objects::{Scope, Target},
 };
 use async_trait::async_trait;
@@ -14,7 +14,7 @@ use registry::{
 };
 use serde_json::{Value, json};
 
-use crate::support::{World, event, names, next, world};
+use crate::support::{World, event, names, next, until, world};
 
 pub fn definitions(name: &str) -> Target {
     Target::new(
@@ -51,10 +51,6 @@ pub fn boat(name: &str, spec: Value) -> Value {
 }
 
 impl World {
-    async fn read(&self, target: &Target) -> Result<Value, Status> {
-        self.registry.get(target, "").await.map(|json| serde_json::from_slice(&json).unwrap())
-    }
-
     /// Defines boats, and waits as clients do.
     pub async fn define(&self) -> Value {
         self.define_as(definition()).await
@@ -127,7 +123,7 @@ async fn status_scale_and_selectable_fields_are_the_definitions() {
     assert_eq!((&changed["status"]["speed"], &changed["spec"]["crew"]), (&json!(2), &json!(6)));
     assert_eq!(changed["metadata"]["generation"], 1);
     let scale = boats("v1", "a").subresource("scale");
-    let scaled = world.patch(&scale, PatchBody::Merge(json!({"spec": {"replicas": 3}}))).await.unwrap();
+    let scaled = world.merge(&scale, json!({"spec": {"replicas": 3}})).await.unwrap();
     assert_eq!((&scaled["kind"], &scaled["spec"]["replicas"]), (&json!("Scale"), &json!(3)));
     let scope: Scope = boats("v1", "").scope;
     let select = |field: &str| ListOptions { field_selector: field.into(), ..ListOptions::default() };
@@ -146,13 +142,8 @@ async fn a_default_that_is_declared_later_holds_for_what_is_stored() {
             json!({"type": "boolean", "default": true});
     }
     world.update_at(&definitions("boats.example.com"), defined).await.unwrap();
-    for _ in 0..500 {
-        if world.read(&boats("v1", "a")).await.unwrap()["spec"]["raft"] == true {
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    panic!("the new default does not hold");
+    until("the new default", async || world.read(&boats("v1", "a")).await.unwrap()["spec"]["raft"] == true)
+        .await;
 }
 
 #[tokio::test]
@@ -162,19 +153,14 @@ async fn with_the_definition_go_its_objects() {
     world.create_at(&boats("v1", ""), boat("a", json!({"sail": "gaff"}))).await.unwrap();
     let name = definitions("boats.example.com");
     world.registry.delete(&world.caller, &name, Value::Null, &WriteOptions::default()).await.unwrap();
-    for _ in 0..500 {
-        if world.read(&name).await.is_err_and(|status| status.code == 404) {
-            let gone = world.registry.list(&boats("v1", "").scope, &ListOptions::default()).await;
-            assert_eq!(gone.unwrap_err().code, 404);
-            // Nothing of it is left when it is defined again.
-            world.define().await;
-            let listed = world.registry.list(&boats("v1", "").scope, &ListOptions::default()).await.unwrap();
-            assert!(listed.items.is_empty());
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    panic!("the definition does not go");
+    until("the definition to go", async || world.read(&name).await.is_err_and(|status| status.code == 404))
+        .await;
+    let gone = world.registry.list(&boats("v1", "").scope, &ListOptions::default()).await;
+    assert_eq!(gone.unwrap_err().code, 404);
+    // Nothing of it is left when it is defined again.
+    world.define().await;
+    let listed = world.registry.list(&boats("v1", "").scope, &ListOptions::default()).await.unwrap();
+    assert!(listed.items.is_empty());
 }
 
 #[tokio::test]
@@ -264,7 +250,7 @@ async fn a_selector_finds_fields_that_only_a_webhook_makes() {
     let (kind, name, _) = next(&mut events).await;
     assert_eq!((kind, name.as_str()), (EventKind::Added, "a"));
     for (name, host) in [("b", "callao"), ("a", "raroia")] {
-        world.patch(&target(name), PatchBody::Merge(json!({"host": host}))).await.unwrap();
+        world.merge(&target(name), json!({"host": host})).await.unwrap();
     }
     let (kind, name, _) = next(&mut events).await;
     assert_eq!((kind, name.as_str()), (EventKind::Added, "b"));
@@ -284,13 +270,17 @@ async fn objects_of_a_terminating_definition_can_lose_their_finalizers_and_no_ne
     world.create_at(&boats("v1", ""), held).await.unwrap();
     let name = definitions("boats.example.com");
     world.registry.delete(&world.caller, &name, Value::Null, &WriteOptions::default()).await.unwrap();
-    until(async || api::meta::is_terminating(&world.read(&boats("v1", "held")).await.unwrap())).await;
+    until("the deletion", async || {
+        api::meta::is_terminating(&world.read(&boats("v1", "held")).await.unwrap())
+    })
+    .await;
     let late = boat("late", json!({"sail": "gaff"}));
     let refused = world.create_at(&boats("v1", ""), late).await.unwrap_err();
     assert_eq!((refused.code, refused.message.contains("terminating")), (403, true), "{refused}");
-    let release = PatchBody::Merge(json!({"metadata": {"finalizers": null}}));
-    world.patch(&boats("v1", "held"), release).await.unwrap();
-    until(async || world.read(&name).await.is_err_and(|status| status.code == 404)).await;
+    let release = json!({"metadata": {"finalizers": null}});
+    world.merge(&boats("v1", "held"), release).await.unwrap();
+    until("the definition to go", async || world.read(&name).await.is_err_and(|status| status.code == 404))
+        .await;
 }
 
 #[tokio::test]
@@ -304,7 +294,7 @@ async fn a_status_gets_its_defaults_before_its_rules_are_applied() {
     world.define_as(defined).await;
     world.create_at(&boats("v1", ""), boat("a", json!({"sail": "gaff"}))).await.unwrap();
     let target = boats("v1", "a").subresource("status");
-    let write = async |status: Value| world.patch(&target, PatchBody::Merge(json!({"status": status}))).await;
+    let write = async |status: Value| world.merge(&target, json!({"status": status})).await;
     assert_eq!(write(json!({"replicas": 1})).await.unwrap()["status"]["speed"], 1);
     let mut fast = write(json!({"speed": 5})).await.unwrap();
     assert!(write(json!({"speed": null})).await.unwrap_err().message.contains("never slower"));
@@ -320,14 +310,4 @@ async fn a_strategic_patch_of_the_scale_may_name_the_kind_of_the_parent() {
     let target = crate::support::at("deployments", "web").subresource("scale");
     let scale = world.patch(&target, PatchBody::Strategic(patch)).await.unwrap();
     assert_eq!((&scale["kind"], &scale["spec"]["replicas"]), (&json!("Scale"), &json!(4)));
-}
-
-async fn until(holds: impl AsyncFn() -> bool) {
-    for _ in 0..500 {
-        if holds().await {
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    panic!("the condition did not become true");
 }

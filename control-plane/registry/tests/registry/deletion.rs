@@ -1,7 +1,7 @@
 //! Finalizers, propagation, grace, preconditions, collections, namespaces.
 
 use api::{Reason, objects::Target};
-use registry::{Deleted, ListOptions, PatchBody, WriteOptions};
+use registry::{Deleted, ListOptions, WriteOptions};
 use serde_json::{Value, json};
 
 use crate::support::{at, config_map, gvr, names, pod, scope, world};
@@ -52,8 +52,8 @@ async fn a_claim_stays_until_the_controller_finds_it_free() {
     world.create("persistentvolumeclaims", claim).await.unwrap();
     let marked = terminating(world.delete("persistentvolumeclaims", "c", json!({})).await.unwrap());
     assert_eq!(marked["metadata"]["finalizers"], json!(["kubernetes.io/pvc-protection"]));
-    let free = PatchBody::Merge(json!({"metadata": {"finalizers": null}}));
-    world.patch(&at("persistentvolumeclaims", "c"), free).await.unwrap();
+    let free = json!({"metadata": {"finalizers": null}});
+    world.merge(&at("persistentvolumeclaims", "c"), free).await.unwrap();
     assert_eq!(world.get("persistentvolumeclaims", "c").await.unwrap_err().code, 404);
 }
 
@@ -65,17 +65,14 @@ async fn finalizers_keep_an_object_until_the_last_one_goes() {
     world.create("configmaps", object).await.unwrap();
     let marked = terminating(world.delete("configmaps", "a", Value::Null).await.unwrap());
     assert!(marked["metadata"]["deletionTimestamp"].is_string());
-    let more = PatchBody::Merge(json!({"metadata": {"finalizers": ["x.io/one", "x.io/two"]}}));
-    let refused = world.patch(&at("configmaps", "a"), more).await.unwrap_err();
+    let more = json!({"metadata": {"finalizers": ["x.io/one", "x.io/two"]}});
+    let refused = world.merge(&at("configmaps", "a"), more).await.unwrap_err();
     assert!(
         refused.message.contains("no new finalizers can be added if the object is being deleted"),
         "{}",
         refused.message
     );
-    world
-        .patch(&at("configmaps", "a"), PatchBody::Merge(json!({"metadata": {"finalizers": null}})))
-        .await
-        .unwrap();
+    world.merge(&at("configmaps", "a"), json!({"metadata": {"finalizers": null}})).await.unwrap();
     assert_eq!(world.get("configmaps", "a").await.unwrap_err().code, 404);
 }
 
@@ -115,8 +112,7 @@ async fn a_running_pod_gets_its_grace_period_and_an_unscheduled_one_goes() {
     world.create("pods", pod("waiting")).await.unwrap();
     assert!(is_gone(&world.delete("pods", "waiting", Value::Null).await.unwrap()));
     world.create("pods", pod("p")).await.unwrap();
-    let binding = json!({"metadata": {"name": "p"}, "target": {"kind": "Node", "name": "n1"}});
-    world.create_at(&at("pods", "p").subresource("binding"), binding).await.unwrap();
+    world.bind("p", "n1").await.unwrap();
     let marked = terminating(world.delete("pods", "p", Value::Null).await.unwrap());
     assert_eq!(marked["metadata"]["deletionGracePeriodSeconds"], 30);
     let longer = terminating(world.delete("pods", "p", json!({"gracePeriodSeconds": 60})).await.unwrap());

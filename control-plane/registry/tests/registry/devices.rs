@@ -1,7 +1,7 @@
 //! The kinds of dynamic resource allocation.
 
 use api::{GroupVersionResource, Status, objects::Target};
-use registry::{Caller, ListOptions, PatchBody};
+use registry::{Caller, ListOptions};
 use serde_json::{Value, json};
 
 use crate::support::{World, at, names, world};
@@ -16,8 +16,8 @@ async fn create(world: &World, plural: &str, name: &str, spec: Value) -> Result<
 }
 
 async fn status(world: &World, status: Value) -> Result<Value, Status> {
-    let patch = PatchBody::Merge(json!({"status": status}));
-    world.patch(&target("resourceclaims", "c").subresource("status"), patch).await
+    let patch = json!({"status": status});
+    world.merge(&target("resourceclaims", "c").subresource("status"), patch).await
 }
 
 fn asking(exactly: Value) -> Value {
@@ -92,11 +92,11 @@ async fn the_slices_of_a_node_can_be_selected_and_stay_with_it() {
     };
     let listed = world.registry.list(&target("resourceslices", "").scope, &options).await.unwrap();
     assert_eq!(names(&listed), ["n"]);
-    let moved = PatchBody::Merge(json!({"spec": {"nodeName": "m"}}));
-    refused(world.patch(&target("resourceslices", "n"), moved).await, "field is immutable");
+    let moved = json!({"spec": {"nodeName": "m"}});
+    refused(world.merge(&target("resourceslices", "n"), moved).await, "field is immutable");
     let tainted =
         json!({"spec": {"devices": [{"name": "a", "taints": [{"key": "hot", "effect": "NoExecute"}]}]}});
-    let tainted = world.patch(&target("resourceslices", "n"), PatchBody::Merge(tainted)).await.unwrap();
+    let tainted = world.merge(&target("resourceslices", "n"), tainted).await.unwrap();
     assert!(tainted["spec"]["devices"][0]["taints"][0]["timeAdded"].is_string(), "{tainted}");
 }
 
@@ -142,7 +142,7 @@ async fn admin_access_needs_a_label_on_the_namespace() {
     refused(create(&world, "resourceclaims", "c", spec.clone()).await, part);
     refused(create(&world, "resourceclaimtemplates", "c", json!({"spec": spec})).await, part);
     let label = json!({"metadata": {"labels": {"resource.kubernetes.io/admin-access": "true"}}});
-    world.patch(&at("namespaces", "d"), PatchBody::Merge(label)).await.unwrap();
+    world.merge(&at("namespaces", "d"), label).await.unwrap();
     // Plugins look into the cache, which a consistent list waits for.
     world.list("namespaces", ListOptions::default()).await.unwrap();
     create(&world, "resourceclaims", "c", spec).await.unwrap();
@@ -151,14 +151,12 @@ async fn admin_access_needs_a_label_on_the_namespace() {
 #[tokio::test]
 async fn the_taint_of_a_rule_is_dated_anew_when_its_effect_changes() {
     let world = crate::support::world().await;
-    let rules = api::GroupVersionResource::new("resource.k8s.io", "v1", "devicetaintrules");
-    let at = |name: &str| api::objects::Target::new(rules.clone(), "", name);
+    let at = |name: &str| target("devicetaintrules", name);
     let long_ago = "2020-01-01T00:00:00Z";
     let rule = json!({"metadata": {"name": "r"}, "spec": {"taint": {"key": "hot", "effect": "None", "timeAdded": long_ago}}});
     world.create_at(&at(""), rule).await.unwrap();
-    let change = async |taint: serde_json::Value| {
-        world.patch(&at("r"), registry::PatchBody::Merge(json!({"spec": {"taint": taint}}))).await
-    };
+    let change =
+        async |taint: serde_json::Value| world.merge(&at("r"), json!({"spec": {"taint": taint}})).await;
     assert_eq!(change(json!({"effect": "Sometimes"})).await.unwrap_err().code, 422);
     assert_eq!(change(json!({"value": "very"})).await.unwrap()["spec"]["taint"]["timeAdded"], long_ago);
     let evicting = change(json!({"effect": "NoExecute"})).await.unwrap();

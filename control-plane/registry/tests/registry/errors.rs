@@ -19,11 +19,7 @@ async fn unknown_fields_are_refused_warned_of_or_dropped() {
     );
     for (field_validation, warnings) in [(FieldValidation::Warn, 1), (FieldValidation::Ignore, 0)] {
         let options = WriteOptions { dry_run: true, field_validation, ..Default::default() };
-        let written = world
-            .registry
-            .create(&world.caller, &at("deployments", ""), object.clone(), &options)
-            .await
-            .unwrap();
+        let written = world.create_with("deployments", object.clone(), &options).await.unwrap();
         assert_eq!(written.warnings.len(), warnings);
         assert!(!std::str::from_utf8(&written.json).unwrap().contains("replicaz"));
     }
@@ -175,8 +171,7 @@ async fn immutable_objects_stay() {
     let mut object = config_map("a", json!({}));
     object["immutable"] = json!(true);
     world.create("configmaps", object).await.unwrap();
-    let status =
-        world.patch(&at("configmaps", "a"), PatchBody::Merge(json!({"data": {"k": "2"}}))).await.unwrap_err();
+    let status = world.merge(&at("configmaps", "a"), json!({"data": {"k": "2"}})).await.unwrap_err();
     assert_eq!(
         status.message,
         "ConfigMap \"a\" is invalid: data: Forbidden: field is immutable when `immutable` is set"
@@ -185,7 +180,7 @@ async fn immutable_objects_stay() {
     let created = world.create("secrets", secret).await.unwrap();
     assert_eq!((&created["data"]["k"], &created["type"]), (&json!("dg=="), &json!("Opaque")));
     assert!(created.get("stringData").is_none());
-    let status = world.patch(&at("secrets", "s"), PatchBody::Merge(json!({"type": "x"}))).await.unwrap_err();
+    let status = world.merge(&at("secrets", "s"), json!({"type": "x"})).await.unwrap_err();
     assert!(status.message.ends_with("field is immutable"), "{}", status.message);
 }
 

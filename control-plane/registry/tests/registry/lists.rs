@@ -140,8 +140,7 @@ async fn lists_by_node_and_by_name_follow_bindings_and_deletions_in_a_large_cach
     }
     assert_eq!(world.get("pods", last["metadata"]["name"].as_str().unwrap()).await.unwrap(), last);
     for (name, node) in [("p001", "n1"), ("p002", "n2"), ("p270", "n1"), ("p271", "n1")] {
-        let binding = json!({"metadata": {"name": name}, "target": {"kind": "Node", "name": node}});
-        world.create_at(&crate::support::at("pods", name).subresource("binding"), binding).await.unwrap();
+        world.bind(name, node).await.unwrap();
     }
     world.delete("pods", "p270", json!({"gracePeriodSeconds": 0})).await.unwrap();
     let list = |fields: &str| {

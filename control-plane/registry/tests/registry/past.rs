@@ -3,7 +3,7 @@
 use api::{GroupResource, Reason, Status};
 use futures::{FutureExt as _, StreamExt as _};
 use registry::{
-    EventKind, ListOptions, PatchBody, Registry, WatchOptions,
+    EventKind, ListOptions, Registry, WatchOptions,
     past::{Action, Change, Changes, Moment},
 };
 use serde_json::{Value, json};
@@ -21,7 +21,7 @@ impl World {
 
     /// Sets the key `k` of a ConfigMap or a Secret.
     pub async fn set(&self, plural: &str, name: &str, value: &str) {
-        self.patch(&at(plural, name), PatchBody::Merge(json!({"data": {"k": value}}))).await.unwrap();
+        self.merge(&at(plural, name), json!({"data": {"k": value}})).await.unwrap();
     }
 
     /// The key `k` at a moment.

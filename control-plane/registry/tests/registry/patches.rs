@@ -36,13 +36,10 @@ async fn patches_race_and_all_of_them_arrive() {
 async fn a_patch_that_names_a_stale_resource_version_is_a_conflict() {
     let world = world().await;
     let first = world.create("configmaps", config_map("a", json!({}))).await.unwrap();
-    world.patch(&at("configmaps", "a"), PatchBody::Merge(json!({"data": {"k": "2"}}))).await.unwrap();
+    world.merge(&at("configmaps", "a"), json!({"data": {"k": "2"}})).await.unwrap();
     let stale =
         json!({"metadata": {"resourceVersion": first["metadata"]["resourceVersion"]}, "data": {"k": "3"}});
-    assert_eq!(
-        world.patch(&at("configmaps", "a"), PatchBody::Merge(stale)).await.unwrap_err().reason,
-        Some(Reason::Conflict)
-    );
+    assert_eq!(world.merge(&at("configmaps", "a"), stale).await.unwrap_err().reason, Some(Reason::Conflict));
 }
 
 #[tokio::test]
@@ -116,7 +113,7 @@ async fn kubectl_takes_along_what_it_applied_on_the_client() {
     first["metadata"]["annotations"] =
         json!({"kubectl.kubernetes.io/last-applied-configuration": applied.to_string()});
     let options = WriteOptions { field_manager: "kubectl-client-side-apply".into(), ..World::strict() };
-    world.registry.create(&world.caller, &at("configmaps", ""), first, &options).await.unwrap();
+    world.create_with("configmaps", first, &options).await.unwrap();
     let mut wanted = applied;
     wanted["data"]["k"] = json!("2");
     let other = apply(&world, "other", wanted.clone(), false).await.unwrap_err();
@@ -125,7 +122,7 @@ async fn kubectl_takes_along_what_it_applied_on_the_client() {
     assert_eq!(changed["data"]["k"], "2");
 
     // What somebody else has written since is theirs.
-    world.patch(&at("configmaps", "a"), PatchBody::Merge(json!({"data": {"l": "9"}}))).await.unwrap();
+    world.merge(&at("configmaps", "a"), json!({"data": {"l": "9"}})).await.unwrap();
     let refused = apply(&world, "kubectl", wanted, false).await.unwrap_err();
     assert_eq!(refused.reason, Some(Reason::Conflict));
 }
@@ -135,8 +132,8 @@ async fn what_was_answered_is_what_is_stored_however_quickly_it_changes_back() {
     let world = world().await;
     world.create("configmaps", config_map("a", json!({}))).await.unwrap();
     for value in ["1", "2"].into_iter().cycle().take(200) {
-        let patch = PatchBody::Merge(json!({"data": {"k": value}}));
-        let answered = world.patch(&at("configmaps", "a"), patch).await.unwrap();
+        let patch = json!({"data": {"k": value}});
+        let answered = world.merge(&at("configmaps", "a"), patch).await.unwrap();
         assert_eq!(answered["data"]["k"], value);
     }
     assert_eq!(world.get("configmaps", "a").await.unwrap()["data"]["k"], "2");
@@ -207,7 +204,7 @@ async fn a_zero_value_is_applied_as_any_other() {
     let world = world().await;
     let target = at("deployments", "web");
     world.create("deployments", deployment("web")).await.unwrap();
-    world.patch(&target, PatchBody::Merge(json!({"spec": {"paused": true}}))).await.unwrap();
+    world.merge(&target, json!({"spec": {"paused": true}})).await.unwrap();
     let resumed = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web"}, "spec": {"paused": false}});
     let refused = apply_at(&world, &target, "one", resumed.clone()).await.unwrap_err();
     assert_eq!(refused.reason, Some(Reason::Conflict));
@@ -227,8 +224,8 @@ async fn a_manifest_may_have_a_status() {
     let mut manifest = deployment("web");
     manifest["status"] = json!({"replicas": 1, "observedGeneration": 1});
     apply_at(&world, &target, "one", manifest.clone()).await.unwrap();
-    let moved = PatchBody::Merge(json!({"status": {"replicas": 2, "observedGeneration": 2}}));
-    world.patch(&target.clone().subresource("status"), moved).await.unwrap();
+    let moved = json!({"status": {"replicas": 2, "observedGeneration": 2}});
+    world.merge(&target.clone().subresource("status"), moved).await.unwrap();
     let applied = apply_at(&world, &target, "one", manifest).await.unwrap();
     assert_eq!(applied["status"]["replicas"], 2);
 }
@@ -311,8 +308,7 @@ async fn managed_fields_are_kept_replaced_and_reset_by_updates() {
     object["data"]["more"] = json!("x");
     let object = world.update("configmaps", object).await.unwrap();
     assert_eq!(managers(&object), ["earlier", "test"]);
-    let patch =
-        |patch: Value| async { world.patch(&at("configmaps", "a"), PatchBody::Merge(patch)).await.unwrap() };
+    let patch = |patch: Value| async { world.merge(&at("configmaps", "a"), patch).await.unwrap() };
     assert_eq!(managers(&patch(json!({"data": {"third": "x"}})).await), ["earlier", "test"]);
     let reset = patch(json!({"metadata": {"managedFields": [{}]}})).await;
     assert!(reset["metadata"]["managedFields"].is_null());

@@ -1,6 +1,6 @@
 //! What the cluster's plugins add to objects, and what they refuse.
 
-use registry::{Options, PatchBody};
+use registry::Options;
 use serde_json::json;
 
 use crate::support::{at, pod, service, with_options, world};
@@ -50,12 +50,12 @@ async fn a_claim_gets_the_default_class_and_grows_only_where_that_can() {
     let target = at("persistentvolumeclaims", "c");
     let ask = |size: &str| {
         let patch = json!({"spec": {"resources": {"requests": {"storage": size}}}});
-        world.patch(&target, PatchBody::Merge(patch))
+        world.merge(&target, patch)
     };
     let grow = || ask("2Gi");
     assert!(grow().await.unwrap_err().message.contains("for bound claims"));
-    let bound = PatchBody::Merge(json!({"status": {"phase": "Bound", "capacity": {"storage": "1Gi"}}}));
-    world.patch(&at("persistentvolumeclaims", "c").subresource("status"), bound).await.unwrap();
+    let bound = json!({"status": {"phase": "Bound", "capacity": {"storage": "1Gi"}}});
+    world.merge(&at("persistentvolumeclaims", "c").subresource("status"), bound).await.unwrap();
     assert!(
         grow()
             .await
@@ -63,8 +63,8 @@ async fn a_claim_gets_the_default_class_and_grows_only_where_that_can() {
             .message
             .contains("the storageclass that provisions the pvc must support resize")
     );
-    let able = PatchBody::Merge(json!({"allowVolumeExpansion": true}));
-    world.patch(&at("storageclasses", "fast"), able).await.unwrap();
+    let able = json!({"allowVolumeExpansion": true});
+    world.merge(&at("storageclasses", "fast"), able).await.unwrap();
     world.get("storageclasses", "fast").await.unwrap();
     grow().await.unwrap();
     // Until it has that, it may ask for less again.
@@ -78,8 +78,7 @@ async fn a_pod_carries_the_zone_of_its_node() {
     let labels = json!({"topology.kubernetes.io/zone": "z", "other": "o"});
     world.create("nodes", json!({"metadata": {"name": "n", "labels": labels}})).await.unwrap();
     world.create("pods", pod("p")).await.unwrap();
-    let binding = json!({"metadata": {"name": "p"}, "target": {"kind": "Node", "name": "n"}});
-    world.create_at(&at("pods", "p").subresource("binding"), binding).await.unwrap();
+    world.bind("p", "n").await.unwrap();
     let labels = world.get("pods", "p").await.unwrap()["metadata"]["labels"].clone();
     assert_eq!(labels, json!({"app": "x", "topology.kubernetes.io/zone": "z"}));
 }
@@ -93,7 +92,7 @@ async fn nobody_takes_the_place_of_the_api_server_or_of_an_agent() {
     world.create("nodes", json!({"metadata": {"name": "n"}})).await.unwrap();
     let status = json!({"status": {"addresses": [{"type": "InternalIP", "address": "192.0.2.7"}],
         "daemonEndpoints": {"kubeletEndpoint": {"Port": 10250}}}});
-    world.patch(&at("nodes", "n").subresource("status"), PatchBody::Merge(status)).await.unwrap();
+    world.merge(&at("nodes", "n").subresource("status"), status).await.unwrap();
     world.get("nodes", "n").await.unwrap();
     let take = |address: &str, port: u16| {
         let spec = json!({"externalIPs": [address], "ports": [{"port": port}]});
@@ -119,8 +118,7 @@ async fn nobody_takes_the_place_of_the_api_server_or_of_an_agent() {
         let mut object = pod(name);
         object["spec"]["containers"][0]["ports"] = json!([{"containerPort": 80, "hostPort": port}]);
         world.create("pods", object).await.unwrap();
-        let binding = json!({"metadata": {"name": name}, "target": {"kind": "Node", "name": "n"}});
-        match world.create_at(&at("pods", name).subresource("binding"), binding).await {
+        match world.bind(name, "n").await {
             Ok(_) => assert!(is_bound),
             Err(why) => assert!(!is_bound && why.message.contains("answers on port 10250"), "{why}"),
         }

@@ -7,7 +7,7 @@ use crate::support::{World, at, deployment, pod, with_options, world};
 
 /// Creates, and returns the warnings.
 async fn warned(world: &World, plural: &str, object: Value) -> Vec<String> {
-    world.registry.create(&world.caller, &at(plural, ""), object, &World::strict()).await.unwrap().warnings
+    world.create_with(plural, object, &World::strict()).await.unwrap().warnings
 }
 
 /// Labels the namespace, waits until the cache has heard of it, and returns the warnings.
@@ -50,7 +50,7 @@ async fn pods_keep_to_the_standard_of_their_namespace() {
     assert!(refused.unwrap_err().message.contains("violates PodSecurity"));
     assert!(warned(&world, "pods", pod("plain")).await.is_empty());
     let wrong = json!({"metadata": {"labels": {"pod-security.kubernetes.io/warn": "strict"}}});
-    let refused = world.patch(&at("namespaces", "d"), PatchBody::Merge(wrong)).await;
+    let refused = world.merge(&at("namespaces", "d"), wrong).await;
     assert_eq!(
         refused.unwrap_err().message,
         "Namespace \"d\" is invalid: metadata.labels[pod-security.kubernetes.io/warn]: Invalid value: \"strict\": must be one of privileged, baseline, restricted"

@@ -1,15 +1,10 @@
 //! Pods: defaults, what may change, binding, eviction.
 
 use api::Reason;
-use registry::{Caller, PatchBody};
+use registry::PatchBody;
 use serde_json::{Value, json};
 
-use crate::support::{World, at, pod, world};
-
-async fn bind(world: &World, name: &str, node: &str) -> Result<Value, api::Status> {
-    let binding = json!({"apiVersion": "v1", "kind": "Binding", "metadata": {"name": name}, "target": {"kind": "Node", "name": node}});
-    world.create_at(&at("pods", name).subresource("binding"), binding).await
-}
+use crate::support::{World, as_node, at, pod, world};
 
 #[tokio::test]
 async fn a_pod_is_completed_as_users_know_it() {
@@ -49,10 +44,10 @@ async fn a_pod_is_completed_as_users_know_it() {
 async fn a_bound_pod_waits_for_no_other_node() {
     let world = world().await;
     world.create("pods", pod("p")).await.unwrap();
-    let nominated = PatchBody::Merge(json!({"status": {"nominatedNodeName": "n2"}}));
-    let waiting = world.patch(&at("pods", "p").subresource("status"), nominated).await.unwrap();
+    let nominated = json!({"status": {"nominatedNodeName": "n2"}});
+    let waiting = world.merge(&at("pods", "p").subresource("status"), nominated).await.unwrap();
     assert_eq!(waiting["status"]["nominatedNodeName"], "n2");
-    bind(&world, "p", "n1").await.unwrap();
+    world.bind("p", "n1").await.unwrap();
     let bound = world.get("pods", "p").await.unwrap();
     assert_eq!(
         (&bound["spec"]["nodeName"], &bound["status"]["nominatedNodeName"]),
@@ -68,8 +63,7 @@ async fn only_a_few_fields_of_a_pod_may_change() {
     let image = PatchBody::Strategic(json!({"spec": {"containers": [{"name": "c", "image": "nginx:2"}]}}));
     let changed = world.patch(&target, image).await.unwrap();
     assert_eq!(changed["spec"]["containers"][0]["image"], "nginx:2");
-    let refused =
-        world.patch(&target, PatchBody::Merge(json!({"spec": {"hostname": "h"}}))).await.unwrap_err();
+    let refused = world.merge(&target, json!({"spec": {"hostname": "h"}})).await.unwrap_err();
     assert_eq!(refused.code, 422);
     assert!(
         refused.message.starts_with(
@@ -82,8 +76,7 @@ async fn only_a_few_fields_of_a_pod_may_change() {
         json!([{"op": "add", "path": "/spec/tolerations/-", "value": {"key": "k", "operator": "Exists"}}]),
     );
     world.patch(&target, toleration).await.unwrap();
-    let removed =
-        world.patch(&target, PatchBody::Merge(json!({"spec": {"tolerations": []}}))).await.unwrap_err();
+    let removed = world.merge(&target, json!({"spec": {"tolerations": []}})).await.unwrap_err();
     assert!(removed.message.contains("existing toleration can not be modified"), "{}", removed.message);
 }
 
@@ -91,18 +84,18 @@ async fn only_a_few_fields_of_a_pod_may_change() {
 async fn a_pod_is_bound_once() {
     let world = world().await;
     world.create("pods", pod("p")).await.unwrap();
-    assert_eq!(bind(&world, "p", "n1").await.unwrap()["status"], "Success");
+    assert_eq!(world.bind("p", "n1").await.unwrap()["status"], "Success");
     let bound = world.get("pods", "p").await.unwrap();
     assert_eq!(bound["spec"]["nodeName"], "n1");
     assert_eq!(bound["status"]["conditions"][0]["type"], "PodScheduled");
     assert_eq!(bound["status"]["conditions"][0]["status"], "True");
-    let again = bind(&world, "p", "n2").await.unwrap_err();
+    let again = world.bind("p", "n2").await.unwrap_err();
     assert_eq!(again.reason, Some(Reason::Conflict));
     assert_eq!(
         again.message,
         "Operation cannot be fulfilled on pods/binding \"p\": pod p is already assigned to node \"n1\""
     );
-    assert_eq!(bind(&world, "none", "n1").await.unwrap_err().code, 404);
+    assert_eq!(world.bind("none", "n1").await.unwrap_err().code, 404);
 }
 
 #[tokio::test]
@@ -110,21 +103,16 @@ async fn an_eviction_spends_the_disruption_budget() {
     let world = world().await;
     for name in ["a", "b"] {
         world.create("pods", pod(name)).await.unwrap();
-        bind(&world, name, "n1").await.unwrap();
-        let running = PatchBody::Merge(json!({"status": {"phase": "Running"}}));
-        world.patch(&at("pods", name).subresource("status"), running).await.unwrap();
+        world.bind(name, "n1").await.unwrap();
+        let running = json!({"status": {"phase": "Running"}});
+        world.merge(&at("pods", name).subresource("status"), running).await.unwrap();
     }
     let budget = json!({"metadata": {"name": "pdb"}, "spec": {"minAvailable": 1, "selector": {"matchLabels": {"app": "x"}}}});
     world.create("poddisruptionbudgets", budget).await.unwrap();
-    let allowed = PatchBody::Merge(json!({"status": {"disruptionsAllowed": 1, "observedGeneration": 1}}));
-    world.patch(&at("poddisruptionbudgets", "pdb").subresource("status"), allowed).await.unwrap();
-    let evict = |name: &'static str| {
-        let world = &world;
-        async move {
-            world
-                .create_at(&at("pods", name).subresource("eviction"), json!({"metadata": {"name": name}}))
-                .await
-        }
+    let allowed = json!({"status": {"disruptionsAllowed": 1, "observedGeneration": 1}});
+    world.merge(&at("poddisruptionbudgets", "pdb").subresource("status"), allowed).await.unwrap();
+    let evict = async |name: &str| {
+        world.create_at(&at("pods", name).subresource("eviction"), json!({"metadata": {"name": name}})).await
     };
     evict("a").await.unwrap();
     let evicted = world.get("pods", "a").await.unwrap();
@@ -140,8 +128,8 @@ async fn an_eviction_spends_the_disruption_budget() {
     assert_eq!(refused.details.unwrap().retry_after_seconds, None, "else clients try again by themselves");
 
     // It is not ready, and there are as many others as there should be.
-    let enough = PatchBody::Merge(json!({"status": {"currentHealthy": 1, "desiredHealthy": 1}}));
-    world.patch(&at("poddisruptionbudgets", "pdb").subresource("status"), enough).await.unwrap();
+    let enough = json!({"status": {"currentHealthy": 1, "desiredHealthy": 1}});
+    world.merge(&at("poddisruptionbudgets", "pdb").subresource("status"), enough).await.unwrap();
     evict("b").await.unwrap();
     assert!(world.get("pods", "b").await.unwrap()["metadata"]["deletionTimestamp"].is_string());
 }
@@ -150,13 +138,11 @@ async fn an_eviction_spends_the_disruption_budget() {
 async fn a_node_evicts_only_its_own_pods() {
     let world = world().await;
     world.create("pods", pod("p")).await.unwrap();
-    bind(&world, "p", "n1").await.unwrap();
-    let evict = |node: &str| {
-        let groups = vec!["system:nodes".into()];
-        let node = Caller { user: format!("system:node:{node}"), groups, ..Caller::default() };
-        let (world, target) = (&world, at("pods", "p").subresource("eviction"));
+    world.bind("p", "n1").await.unwrap();
+    let evict = async |node: &str| {
+        let target = at("pods", "p").subresource("eviction");
         let eviction = json!({"metadata": {"name": "p"}});
-        async move { world.registry.create(&node, &target, eviction, &World::strict()).await }
+        world.registry.create(&as_node(node), &target, eviction, &World::strict()).await
     };
     let before = world.get("pods", "p").await.unwrap();
     assert_eq!(evict("n2").await.unwrap_err().code, 403);
@@ -191,7 +177,7 @@ async fn a_workload_selects_its_own_template_and_keeps_its_selector() {
     assert!(refused.message.contains("`selector` does not match template `labels`"), "{}", refused.message);
     world.create("deployments", crate::support::deployment("web")).await.unwrap();
     let patch = json!({"spec": {"selector": {"matchLabels": {"app": "b"}}, "template": {"metadata": {"labels": {"app": "b"}}}}});
-    let refused = world.patch(&at("deployments", "web"), PatchBody::Merge(patch)).await.unwrap_err();
+    let refused = world.merge(&at("deployments", "web"), patch).await.unwrap_err();
     assert!(refused.message.ends_with("field is immutable"), "{}", refused.message);
 }
 
@@ -214,8 +200,8 @@ async fn ephemeral_containers_are_added_and_stay() {
     let debugger = json!({"spec": {"ephemeralContainers": [{"name": "debug", "image": "busybox"}]}});
     let added = world.patch(&target, PatchBody::Strategic(debugger)).await.unwrap();
     assert_eq!(added["spec"]["ephemeralContainers"][0]["imagePullPolicy"], "Always");
-    let none = PatchBody::Merge(json!({"spec": {"ephemeralContainers": []}}));
-    assert_eq!(world.patch(&target, none).await.unwrap_err().code, 422);
+    let none = json!({"spec": {"ephemeralContainers": []}});
+    assert_eq!(world.merge(&target, none).await.unwrap_err().code, 422);
 }
 
 #[tokio::test]
@@ -240,7 +226,7 @@ async fn a_patch_of_the_status_can_remove_the_last_finalizer() {
     world.create("nodes", held).await.unwrap();
     world.delete("nodes", "n1", json!({})).await.unwrap();
     let status = at("nodes", "n1").subresource("status");
-    let kept = world.patch(&status, PatchBody::Merge(json!({"metadata": {"labels": null}}))).await.unwrap();
+    let kept = world.merge(&status, json!({"metadata": {"labels": null}})).await.unwrap();
     assert_eq!(kept["metadata"].get("labels"), None);
     assert_eq!(kept["metadata"]["finalizers"], json!(["example.com/cleanup"]));
     world.patch(&status, PatchBody::Strategic(json!({"metadata": {"finalizers": null}}))).await.unwrap();

@@ -1,7 +1,7 @@
 //! Admission policies in CEL: what they refuse, say and change, and where.
 
 use api::Reason;
-use registry::{Caller, Written};
+use registry::Caller;
 use serde_json::{Value, json};
 
 use crate::support::{World, at, config_map, pod, world};
@@ -21,11 +21,6 @@ async fn bind(world: &World, kind: &str, name: &str, mut spec: Value, mut bindin
     binding["policyName"] = name.into();
     world.create(&bindings, json!({"metadata": {"name": name}, "spec": binding})).await.unwrap();
     world.get(&bindings, name).await.unwrap();
-}
-
-async fn write(world: &World, object: Value) -> Written {
-    let target = at("configmaps", "");
-    world.registry.create(&world.caller, &target, object, &World::strict()).await.unwrap()
 }
 
 #[tokio::test]
@@ -57,7 +52,8 @@ async fn a_validating_policy_refuses_warns_and_explains() {
     policy["spec"]["validationActions"] = json!(["Warn"]);
     world.update("validatingadmissionpolicybindings", policy).await.unwrap();
     world.get("validatingadmissionpolicybindings", "small").await.unwrap();
-    let written = write(&world, json!({"metadata": {"name": "c"}, "data": {"secret": ""}})).await;
+    let object = json!({"metadata": {"name": "c"}, "data": {"secret": ""}});
+    let written = world.create_with("configmaps", object, &World::strict()).await.unwrap();
     let why = "Validation failed for ValidatingAdmissionPolicy 'small' with binding 'small': no secrets here";
     assert_eq!(written.warnings, [why]);
 }
@@ -183,11 +179,7 @@ async fn a_policy_annotates_the_audit_record() {
     bind(&world, "validating", "noted", spec, json!({"validationActions": ["Audit"]})).await;
     let options =
         registry::WriteOptions { audit: registry::AuditAnnotations::recorded(false), ..World::strict() };
-    world
-        .registry
-        .create(&world.caller, &at("configmaps", ""), config_map("c", json!({})), &options)
-        .await
-        .unwrap();
+    world.create_with("configmaps", config_map("c", json!({})), &options).await.unwrap();
     let all = options.audit.all();
     assert_eq!((all.len(), all["noted/name"].as_str()), (2, "is c"), "{all:?}");
     let failure: Value =

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use api::{Reason, objects::Target};
+use api::Reason;
 use futures::future::join_all;
-use registry::{Options, PatchBody, Registry};
+use registry::{Options, Registry};
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
@@ -15,7 +15,7 @@ async fn limit(world: &World, hard: Value, used: Value) {
     let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": hard}});
     world.create("resourcequotas", quota).await.unwrap();
     let status = json!({"status": {"hard": hard, "used": used}});
-    world.patch(&at("resourcequotas", "q").subresource("status"), PatchBody::Merge(status)).await.unwrap();
+    world.merge(&at("resourcequotas", "q").subresource("status"), status).await.unwrap();
     // Since then the server knows that there is one.
     world.list("resourcequotas", Default::default()).await.unwrap();
 }
@@ -76,12 +76,8 @@ async fn a_change_of_a_service_costs_what_it_adds() {
     let spec = |kind: &str| json!({"type": kind, "ports": [{"port": 80}]});
     world.create("services", service("a", spec("ClusterIP"))).await.unwrap();
     assert_eq!(used(&world).await, json!({"services.nodeports": "0"}));
-    let open = |name: &str| {
-        let target: Target = at("services", name);
-        let patch = PatchBody::Merge(json!({"spec": {"type": "NodePort"}}));
-        let world = &world;
-        async move { world.patch(&target, patch).await }
-    };
+    let open =
+        async |name: &str| world.merge(&at("services", name), json!({"spec": {"type": "NodePort"}})).await;
     open("a").await.unwrap();
     assert_eq!(used(&world).await, json!({"services.nodeports": "1"}));
     world.create("services", service("b", spec("ClusterIP"))).await.unwrap();

@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use registry::{Options, PatchBody, Registry};
+use registry::{Options, Registry};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
@@ -28,9 +28,9 @@ async fn a_service_is_given_an_address_and_gives_it_back() {
     assert_eq!(spec["ports"][0], json!({"port": 80, "protocol": "TCP", "targetPort": 80}));
     assert_eq!(world.get("ipaddresses", &ip).await.unwrap()["spec"]["parentRef"]["name"], "a");
     let address = crate::support::at("ipaddresses", &ip);
-    world.patch(&address, registry::PatchBody::Merge(json!({}))).await.unwrap();
-    let moved = registry::PatchBody::Merge(json!({"spec": {"parentRef": {"name": "b"}}}));
-    assert_eq!(world.patch(&address, moved).await.unwrap_err().code, 422);
+    world.merge(&address, json!({})).await.unwrap();
+    let moved = json!({"spec": {"parentRef": {"name": "b"}}});
+    assert_eq!(world.merge(&address, moved).await.unwrap_err().code, 422);
     let taken =
         world.create("services", service("b", json!({"clusterIP": ip, "ports": ports()}))).await.unwrap_err();
     assert!(taken.message.contains("provided IP is already allocated"), "{}", taken.message);
@@ -75,8 +75,8 @@ async fn a_range_that_is_added_gives_addresses_until_it_is_deleted() {
     world.list("servicecidrs", Default::default()).await.unwrap();
     assert!(create("e", json!({})).await.unwrap_err().contains("range is full"));
     assert!(create("e", named("10.8.0.4")).await.unwrap_err().contains("does not match the current range"));
-    let change = PatchBody::Merge(json!({"spec": {"selector": {"app": "x"}}}));
-    assert_eq!(world.patch(&at("services", "d"), change).await.unwrap()["spec"]["clusterIP"], "10.8.0.3");
+    let change = json!({"spec": {"selector": {"app": "x"}}});
+    assert_eq!(world.merge(&at("services", "d"), change).await.unwrap()["spec"]["clusterIP"], "10.8.0.3");
 }
 
 #[tokio::test]
@@ -113,7 +113,7 @@ async fn types_change_and_keep_what_they_can() {
     let world = world().await;
     let created = world.create("services", service("a", json!({"ports": ports()}))).await.unwrap();
     let target = at("services", "a");
-    let opened = world.patch(&target, PatchBody::Merge(json!({"spec": {"type": "NodePort"}}))).await.unwrap();
+    let opened = world.merge(&target, json!({"spec": {"type": "NodePort"}})).await.unwrap();
     let number = opened["spec"]["ports"][0]["nodePort"].as_u64().unwrap();
     assert!((30_000..=32_767).contains(&number));
     assert_eq!(opened["spec"]["clusterIP"], created["spec"]["clusterIP"]);
@@ -127,10 +127,7 @@ async fn types_change_and_keep_what_they_can() {
         .unwrap();
     assert_eq!(same["spec"]["ports"][0]["nodePort"], number);
     let moved = world
-        .patch(
-            &target,
-            PatchBody::Merge(json!({"spec": {"clusterIP": "10.96.9.9", "clusterIPs": ["10.96.9.9"]}})),
-        )
+        .merge(&target, json!({"spec": {"clusterIP": "10.96.9.9", "clusterIPs": ["10.96.9.9"]}}))
         .await
         .unwrap_err();
     let expect = r#"Service "a" is invalid: spec.clusterIPs[0]: Invalid value: ["10.96.9.9"]: may not change once set"#;
@@ -138,10 +135,8 @@ async fn types_change_and_keep_what_they_can() {
     let taken = service("b", json!({"type": "NodePort", "ports": [{"port": 80, "nodePort": number}]}));
     let taken = world.create("services", taken).await.unwrap_err();
     assert!(taken.message.contains("provided port is already allocated"), "{}", taken.message);
-    let closed = world
-        .patch(&target, PatchBody::Merge(json!({"spec": {"type": "ClusterIP", "ports": ports()}})))
-        .await
-        .unwrap();
+    let closed =
+        world.merge(&target, json!({"spec": {"type": "ClusterIP", "ports": ports()}})).await.unwrap();
     assert!(closed["spec"]["ports"][0]["nodePort"].is_null());
     world
         .create(

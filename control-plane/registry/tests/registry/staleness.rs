@@ -143,7 +143,7 @@ async fn a_watch_resumes_without_a_list_at_a_server_that_has_just_started() {
     create(&world, "a").await;
     let position = world.kv.revision().0;
     create(&world, "b").await;
-    world.patch(&at("configmaps", "a"), PatchBody::Merge(json!({"data": {"k": "v"}}))).await.unwrap();
+    world.merge(&at("configmaps", "a"), json!({"data": {"k": "v"}})).await.unwrap();
     let (gone, options) = (at("configmaps", "b"), World::strict());
     world.registry.delete(&world.caller, &gone, json!(null), &options).await.unwrap();
     let (server, _hold) = second(&world).await;

@@ -1,7 +1,6 @@
 //! Volumes and claims, as provisioners and the scheduler write them.
 
 use api::{GroupVersionResource, objects::Target};
-use registry::PatchBody;
 use serde_json::json;
 
 use crate::support::{at, world};
@@ -35,8 +34,7 @@ async fn a_claim_may_be_given_a_node_and_lose_it_again() {
     world.create("persistentvolumeclaims", claim).await.unwrap();
     for node in [json!("n1"), json!(null)] {
         let patch = json!({"metadata": {"annotations": {"volume.kubernetes.io/selected-node": node}}});
-        let claim =
-            world.patch(&at("persistentvolumeclaims", "data"), PatchBody::Merge(patch)).await.unwrap();
+        let claim = world.merge(&at("persistentvolumeclaims", "data"), patch).await.unwrap();
         assert_eq!(claim["metadata"]["annotations"]["volume.kubernetes.io/selected-node"], node);
     }
 }
@@ -50,6 +48,6 @@ async fn a_class_of_attributes_says_something_and_never_changes() {
     let why = world.create_at(&all, class(json!({}))).await.unwrap_err();
     assert!(why.message.contains("must contain at least one key/value pair"), "{why}");
     world.create_at(&all, class(json!({"iops": "500"}))).await.unwrap();
-    let why = world.patch(&fast, PatchBody::Merge(json!({"parameters": {"iops": "9"}}))).await.unwrap_err();
+    let why = world.merge(&fast, json!({"parameters": {"iops": "9"}})).await.unwrap_err();
     assert!(why.message.contains("updates to parameters are forbidden."), "{why}");
 }

@@ -9,7 +9,7 @@ use api::{
 use futures::StreamExt as _;
 use registry::{
     Caller, Deleted, Event, EventKind, FieldValidation, ListOptions, Listed, Options, PatchBody, Registry,
-    WatchOptions, WatchStream, WriteOptions,
+    WatchOptions, WatchStream, WriteOptions, Written,
 };
 use serde_json::{Value, json};
 use store_client::memory::MemoryKv;
@@ -87,6 +87,11 @@ pub fn scope(plural: &str) -> Scope {
     at(plural, "").scope
 }
 
+/// The identity of a node agent.
+pub fn as_node(name: &str) -> Caller {
+    Caller { user: format!("system:node:{name}"), groups: vec!["system:nodes".into()], ..Caller::default() }
+}
+
 impl World {
     pub async fn populate(&self) {
         self.create("namespaces", json!({"metadata": {"name": "d"}})).await.unwrap();
@@ -103,6 +108,15 @@ impl World {
 
     pub async fn create(&self, plural: &str, object: Value) -> Result<Value, Status> {
         self.create_at(&at(plural, ""), object).await
+    }
+
+    pub async fn create_with(
+        &self,
+        plural: &str,
+        body: Value,
+        options: &WriteOptions,
+    ) -> Result<Written, Status> {
+        self.registry.create(&self.caller, &at(plural, ""), body, options).await
     }
 
     pub async fn create_at(&self, target: &Target, object: Value) -> Result<Value, Status> {
@@ -125,9 +139,22 @@ impl World {
         Ok(serde_json::from_slice(&written.json).unwrap())
     }
 
+    /// Applies a JSON merge patch.
+    pub async fn merge(&self, target: &Target, patch: Value) -> Result<Value, Status> {
+        self.patch(target, PatchBody::Merge(patch)).await
+    }
+
+    pub async fn bind(&self, name: &str, node: &str) -> Result<Value, Status> {
+        let binding = json!({"apiVersion": "v1", "kind": "Binding", "metadata": {"name": name}, "target": {"kind": "Node", "name": node}});
+        self.create_at(&at("pods", name).subresource("binding"), binding).await
+    }
+
     pub async fn get(&self, plural: &str, name: &str) -> Result<Value, Status> {
-        let bytes = self.registry.get(&at(plural, name), "").await?;
-        Ok(serde_json::from_slice(&bytes).unwrap())
+        self.read(&at(plural, name)).await
+    }
+
+    pub async fn read(&self, target: &Target) -> Result<Value, Status> {
+        self.registry.get(target, "").await.map(|json| serde_json::from_slice(&json).unwrap())
     }
 
     pub async fn delete(&self, plural: &str, name: &str, options: Value) -> Result<Deleted, Status> {
@@ -157,6 +184,17 @@ pub async fn event(stream: &mut WatchStream) -> Event {
         .expect("an event in time")
         .unwrap()
         .unwrap()
+}
+
+/// Polls until a condition holds.
+pub async fn until(what: &str, holds: impl AsyncFn() -> bool) {
+    for _ in 0..500 {
+        if holds().await {
+            return;
+        }
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    panic!("timed out waiting for {what}");
 }
 
 pub fn names(listed: &Listed) -> Vec<&str> {

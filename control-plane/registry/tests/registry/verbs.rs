@@ -6,8 +6,8 @@ use serde_json::json;
 use store_client::{KeyRange, Kv as _, Range};
 
 use crate::{
-    custom::{boat, boats},
-    support::{World, at, bare, config_map, deployment, world},
+    custom::{boat, boats, definitions},
+    support::{World, as_node, at, bare, config_map, deployment, until, world},
 };
 
 #[tokio::test]
@@ -71,10 +71,7 @@ async fn a_write_that_changes_nothing_stores_nothing() {
     let first = world.create("configmaps", config_map("a", json!({}))).await.unwrap();
     let revision = world.kv.revision();
     assert_eq!(world.update("configmaps", first.clone()).await.unwrap(), first);
-    assert_eq!(
-        world.patch(&at("configmaps", "a"), PatchBody::Merge(json!({"data": {"k": "v"}}))).await.unwrap(),
-        first
-    );
+    assert_eq!(world.merge(&at("configmaps", "a"), json!({"data": {"k": "v"}})).await.unwrap(), first);
     assert_eq!(world.kv.revision(), revision);
 }
 
@@ -132,11 +129,10 @@ async fn scale_is_a_view_of_replicas() {
     let world = world().await;
     world.create("deployments", deployment("web")).await.unwrap();
     let target = at("deployments", "web").subresource("scale");
-    let scale: serde_json::Value =
-        serde_json::from_slice(&world.registry.get(&target, "").await.unwrap()).unwrap();
+    let scale = world.read(&target).await.unwrap();
     assert_eq!((&scale["kind"], &scale["spec"]["replicas"]), (&json!("Scale"), &json!(2)));
     assert_eq!(scale["status"]["selector"], "app=web");
-    let patched = world.patch(&target, PatchBody::Merge(json!({"spec": {"replicas": 7}}))).await.unwrap();
+    let patched = world.merge(&target, json!({"spec": {"replicas": 7}})).await.unwrap();
     assert_eq!((&patched["kind"], &patched["spec"]["replicas"]), (&json!("Scale"), &json!(7)));
     let mut put = patched.clone();
     put["spec"]["replicas"] = json!(3);
@@ -187,21 +183,15 @@ async fn whoever_replaces_an_object_by_itself_moves_it_to_the_new_stored_version
     for (at, is_stored) in [(0, false), (1, true)] {
         definition["spec"]["versions"][at]["storage"] = json!(is_stored);
     }
-    let definitions =
-        api::GroupVersionResource::new("apiextensions.k8s.io", "v1", "customresourcedefinitions");
-    let target = api::objects::Target::new(definitions, "", "boats.example.com");
-    world.update_at(&target, definition).await.unwrap();
+    world.update_at(&definitions("boats.example.com"), definition).await.unwrap();
     let key = KeyRange::Key("/registry/example.com/boats/d/a".into());
-    for _ in 0..500 {
-        let same = world.registry.get(&boats("v1", "a"), "").await.unwrap();
-        world.update_at(&boats("v1", "a"), serde_json::from_slice(&same).unwrap()).await.unwrap();
+    until("the new stored version", async || {
+        let same = world.read(&boats("v1", "a")).await.unwrap();
+        world.update_at(&boats("v1", "a"), same).await.unwrap();
         let stored = world.kv.range(Range::new(key.clone())).await.unwrap().kvs[0].value.clone();
-        if String::from_utf8_lossy(&stored).contains("\"apiVersion\":\"example.com/v1beta1\",\"kind\"") {
-            return;
-        }
-        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
-    }
-    panic!("it stays in the old version");
+        String::from_utf8_lossy(&stored).contains("\"apiVersion\":\"example.com/v1beta1\",\"kind\"")
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -211,15 +201,8 @@ async fn a_fenced_write_needs_the_lease() {
     let held = world.create("leases", lease("a", 1)).await.unwrap();
     let fence = Fence { namespace: "d".into(), name: "leader".into(), holder: "a".into(), transitions: 1 };
     let options = WriteOptions { fence: Some(fence), ..World::strict() };
-    let create = |name: &'static str| {
-        let (world, options) = (&world, &options);
-        async move {
-            world
-                .registry
-                .create(&world.caller, &at("configmaps", ""), config_map(name, json!({})), options)
-                .await
-        }
-    };
+    let create =
+        async |name: &str| world.create_with("configmaps", config_map(name, json!({})), &options).await;
     create("one").await.unwrap();
     let mut next = lease("b", 2);
     next["metadata"]["resourceVersion"] = held["metadata"]["resourceVersion"].clone();
@@ -245,15 +228,13 @@ async fn bootstrap_gives_every_cluster_its_objects_and_can_be_repeated() {
         .unwrap();
     assert_eq!(world.kv.revision(), revision, "nothing changed, so nothing is written");
     let target = api::objects::Target::new(crate::support::gvr("services"), "default", "kubernetes");
-    let service: serde_json::Value =
-        serde_json::from_slice(&world.registry.get(&target, "").await.unwrap()).unwrap();
+    let service = world.read(&target).await.unwrap();
     assert_eq!(service["spec"]["clusterIP"], "10.96.0.1");
     let dns = api::objects::Target::new(crate::support::gvr("services"), "kube-system", "kube-dns");
     world.registry.get(&dns, "").await.expect("software finds cluster DNS by it");
     let classes = api::GroupVersionResource::new("storage.k8s.io", "v1", "storageclasses");
     let local = api::objects::Target::new(classes, "", "local");
-    let class: serde_json::Value =
-        serde_json::from_slice(&world.registry.get(&local, "").await.unwrap()).unwrap();
+    let class = world.read(&local).await.unwrap();
     assert_eq!(class["volumeBindingMode"], "WaitForFirstConsumer");
     let roles = api::GroupVersionResource::new("rbac.authorization.k8s.io", "v1", "clusterroles");
     let cached = world.registry.cached(&roles).unwrap();
@@ -271,8 +252,7 @@ async fn events_are_one_thing_in_two_vocabularies_and_expire() {
     world.create("events", event).await.unwrap();
     let other = api::GroupVersionResource::new("events.k8s.io", "v1", "events");
     let target = api::objects::Target::new(other, "d", "e");
-    let seen: serde_json::Value =
-        serde_json::from_slice(&world.registry.get(&target, "").await.unwrap()).unwrap();
+    let seen = world.read(&target).await.unwrap();
     assert_eq!((&seen["apiVersion"], &seen["note"]), (&json!("events.k8s.io/v1"), &json!("m")));
     assert_eq!(seen["regarding"]["name"], "p");
     assert!(seen.get("message").is_none());
@@ -314,10 +294,8 @@ async fn the_heartbeats_of_a_large_cluster_are_written_together() {
     }
     let renew = async |name: &str, delay| {
         sleep(delay).await;
-        let groups = vec!["system:nodes".into()];
-        let node = registry::Caller { user: format!("system:node:{name}"), groups, ..Default::default() };
         let patch = registry::PatchBody::Merge(json!({"spec": {"holderIdentity": name}}));
-        world.registry.patch(&node, &lease(name), patch, &Default::default()).await.unwrap();
+        world.registry.patch(&as_node(name), &lease(name), patch, &Default::default()).await.unwrap();
         Instant::now()
     };
     let tick = renew("n0", HEARTBEAT_TICK).await;

@@ -21,7 +21,7 @@ async fn changes_of_matching_turn_into_added_and_deleted() {
     let set =
         |value: &str| PatchBody::Merge(json!({"metadata": {"labels": {"on": value}}, "data": {"n": value}}));
     world.patch(&at("configmaps", "a"), set("yes")).await.unwrap();
-    world.patch(&at("configmaps", "a"), PatchBody::Merge(json!({"data": {"n": "2"}}))).await.unwrap();
+    world.merge(&at("configmaps", "a"), json!({"data": {"n": "2"}})).await.unwrap();
     let left = world.patch(&at("configmaps", "a"), set("no")).await.unwrap();
     let (kind, _, _) = next(&mut watch).await;
     assert_eq!(kind, EventKind::Added);
@@ -131,8 +131,7 @@ async fn a_watch_by_node_hears_of_pods_that_come_to_the_node_and_only_of_those()
     let mut watch = world.watch("pods", options).await.unwrap();
     for (name, node) in [("p2", "n2"), ("p1", "n1")] {
         world.create("pods", pod(name)).await.unwrap();
-        let binding = json!({"metadata": {"name": name}, "target": {"kind": "Node", "name": node}});
-        world.create_at(&at("pods", name).subresource("binding"), binding).await.unwrap();
+        world.bind(name, node).await.unwrap();
     }
     assert_eq!(next(&mut watch).await.1, "p1");
 }
@@ -143,8 +142,8 @@ async fn a_watcher_that_does_not_keep_up_is_cut_off_and_resumes() {
     let mut watch = world.watch("configmaps", WatchOptions::default()).await.unwrap();
     world.create("configmaps", config_map("a", json!({}))).await.unwrap();
     for n in 0..registry::limits::WATCHER_QUEUE_MAX + 10 {
-        let patch = PatchBody::Merge(json!({"data": {"n": n.to_string()}}));
-        world.patch(&at("configmaps", "a"), patch).await.unwrap();
+        let patch = json!({"data": {"n": n.to_string()}});
+        world.merge(&at("configmaps", "a"), patch).await.unwrap();
     }
     // The cache has seen everything; the reader has read nothing.
     world.get("configmaps", "a").await.unwrap();

@@ -205,7 +205,7 @@ async fn a_dry_run_asks_nobody_who_may_do_something() {
     configure(&world, "validating", "a", json!([webhook("v", &["configmaps"], json!({}))])).await;
     let dry = WriteOptions { dry_run: true, ..WriteOptions::default() };
     let object = config_map("a", json!({}));
-    world.registry.create(&world.caller, &at("configmaps", ""), object, &dry).await.unwrap();
+    world.create_with("configmaps", object, &dry).await.unwrap();
     let asked = fake.requests().remove(0);
     assert_eq!((&asked["dryRun"], &asked["options"]["dryRun"]), (&json!(true), &json!(["All"])));
 }
@@ -279,8 +279,8 @@ async fn a_deletion_that_takes_time_is_judged_once() {
     held["metadata"]["finalizers"] = json!(["x.io/a"]);
     world.create("configmaps", held).await.unwrap();
     world.delete("configmaps", "a", json!({})).await.unwrap();
-    let free = PatchBody::Merge(json!({"metadata": {"finalizers": null}}));
-    world.patch(&at("configmaps", "a"), free).await.unwrap();
+    let free = json!({"metadata": {"finalizers": null}});
+    world.merge(&at("configmaps", "a"), free).await.unwrap();
     let operations: Vec<Value> = fake.requests().iter().map(|r| r["operation"].clone()).collect();
     assert_eq!(operations, ["CREATE", "DELETE", "UPDATE"]);
 }
@@ -314,8 +314,8 @@ async fn subresources_are_shown_as_they_are_served() {
     let scale: Target = at("deployments", "w").subresource("scale");
     assert_eq!(world.patch(&scale, three).await.unwrap()["spec"]["replicas"], 5);
     assert_eq!(fake.requests()[0]["object"]["kind"], "Scale");
-    let status = PatchBody::Merge(json!({"status": {"loadBalancer": {"ingress": [{"ip": "1.2.3.4"}]}}}));
-    let service = world.patch(&at("services", "s").subresource("status"), status).await.unwrap();
+    let status = json!({"status": {"loadBalancer": {"ingress": [{"ip": "1.2.3.4"}]}}});
+    let service = world.merge(&at("services", "s").subresource("status"), status).await.unwrap();
     assert_eq!(service["spec"]["type"], "ClusterIP");
 }
 
@@ -373,8 +373,7 @@ async fn webhooks_annotate_the_audit_record() {
     for (name, with_contents) in [("a", false), ("b", true)] {
         let options =
             WriteOptions { audit: registry::AuditAnnotations::recorded(with_contents), ..World::strict() };
-        let target = at("configmaps", "");
-        world.registry.create(&world.caller, &target, config_map(name, json!({})), &options).await.unwrap();
+        world.create_with("configmaps", config_map(name, json!({})), &options).await.unwrap();
         let all = options.audit.all();
         assert_eq!(all["say.x.io/why"], "because");
         assert_eq!(all["failed-open.validating.webhook.admission.k8s.io/round_0_index_1"], "down.x.io");
