@@ -11,7 +11,7 @@ use std::{
 
 use async_trait::async_trait;
 use registry::{
-    Caller, ListOptions, Options, Registry,
+    ListOptions, Options,
     encryption::{
         Encryption, KeyChange, KeyService, KeyServiceError, KeyServiceStatus, WrappedKey, new_configuration,
         with_keys_changed,
@@ -19,7 +19,6 @@ use registry::{
 };
 use serde_json::json;
 use store_client::{KeyRange, Kv as _, Op, Range, Revision, Txn, memory::MemoryKv};
-use tokio_util::sync::CancellationToken;
 
 use crate::support::{World, names, scope};
 
@@ -86,18 +85,8 @@ impl Cluster {
     async fn server(&self) -> World {
         let service = Arc::clone(&self.service);
         let connect = Box::new(move |_: &str| Ok(Arc::clone(&service) as Arc<dyn KeyService>));
-        self.server_with(Encryption::open(&self.file(), connect).unwrap()).await
-    }
-
-    async fn server_with(&self, encryption: Encryption) -> World {
-        let (kv, shutdown) = (self.kv.clone(), CancellationToken::new());
-        let options = Options::default();
-        let registry = Registry::start_encrypted(Arc::new(kv.clone()), options, encryption, shutdown.clone())
-            .await
-            .unwrap();
-        let caller =
-            Caller { user: "alice".into(), groups: vec!["system:masters".into()], ..Caller::default() };
-        World { registry, kv, caller, shutdown }
+        let encryption = Encryption::open(&self.file(), connect).unwrap();
+        World::start(self.kv.clone(), Options::default(), encryption).await
     }
 
     /// What the store has of a secret.

@@ -1,12 +1,9 @@
 //! Resource quotas: what is refused, and that no number of writers and servers can overdraw one.
 
-use std::sync::Arc;
-
 use api::Reason;
 use futures::future::join_all;
-use registry::{Options, Registry};
+use registry::Options;
 use serde_json::{Value, json};
-use tokio_util::sync::CancellationToken;
 
 use crate::support::{World, at, config_map, pod, service, world};
 
@@ -28,18 +25,15 @@ async fn used(world: &World) -> Value {
 async fn many_writers_on_two_servers_never_overdraw() {
     let world = world().await;
     limit(&world, json!({"configmaps": "7"}), json!({"configmaps": "0"})).await;
-    let shutdown = CancellationToken::new();
-    let other =
-        Registry::start(Arc::new(world.kv.clone()), Options::default(), shutdown.clone()).await.unwrap();
-    other.ready().await.unwrap();
+    let other = World::start(world.kv.clone(), Options::default(), Default::default()).await;
+    other.registry.ready().await.unwrap();
     let creations = (0..40).map(|i| {
-        let registry = if i % 2 == 0 { &world.registry } else { &other };
+        let registry = if i % 2 == 0 { &world.registry } else { &other.registry };
         let object = config_map(&format!("c{i}"), json!({}));
         let world = &world;
         async move { registry.create(&world.caller, &at("configmaps", ""), object, &World::strict()).await }
     });
     let (made, refused): (Vec<_>, Vec<_>) = join_all(creations).await.into_iter().partition(Result::is_ok);
-    shutdown.cancel();
     assert_eq!(made.len(), 7);
     assert!(refused.iter().all(|outcome| outcome.as_ref().is_err_and(|status| status.is(Reason::Forbidden))));
     assert_eq!(used(&world).await, json!({"configmaps": "7"}));

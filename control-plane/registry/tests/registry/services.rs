@@ -2,10 +2,8 @@
 
 use std::collections::HashSet;
 
-use registry::{Options, Registry};
+use registry::Options;
 use serde_json::{Value, json};
-use std::sync::Arc;
-use tokio_util::sync::CancellationToken;
 
 use crate::support::{World, at, service, with_options, world};
 
@@ -13,13 +11,15 @@ fn ports() -> Value {
     json!([{"port": 80}])
 }
 
+async fn create_service(world: &World, name: &str, spec: Value) -> Result<Value, api::Status> {
+    world.create("services", service(name, spec)).await
+}
+
 #[tokio::test]
 async fn a_service_is_given_an_address_and_gives_it_back() {
     let world = world().await;
-    let created = world
-        .create("services", service("a", json!({"selector": {"app": "x"}, "ports": ports()})))
-        .await
-        .unwrap();
+    let created =
+        create_service(&world, "a", json!({"selector": {"app": "x"}, "ports": ports()})).await.unwrap();
     let spec = &created["spec"];
     let ip = spec["clusterIP"].as_str().unwrap().to_owned();
     assert!(ip.starts_with("10."));
@@ -31,12 +31,11 @@ async fn a_service_is_given_an_address_and_gives_it_back() {
     world.merge(&address, json!({})).await.unwrap();
     let moved = json!({"spec": {"parentRef": {"name": "b"}}});
     assert_eq!(world.merge(&address, moved).await.unwrap_err().code, 422);
-    let taken =
-        world.create("services", service("b", json!({"clusterIP": ip, "ports": ports()}))).await.unwrap_err();
+    let taken = create_service(&world, "b", json!({"clusterIP": ip, "ports": ports()})).await.unwrap_err();
     assert!(taken.message.contains("provided IP is already allocated"), "{}", taken.message);
     world.delete("services", "a", Value::Null).await.unwrap();
     assert_eq!(world.get("ipaddresses", &ip).await.unwrap_err().code, 404);
-    world.create("services", service("b", json!({"clusterIP": ip, "ports": ports()}))).await.unwrap();
+    create_service(&world, "b", json!({"clusterIP": ip, "ports": ports()})).await.unwrap();
 }
 
 #[tokio::test]
@@ -46,8 +45,7 @@ async fn a_range_that_is_added_gives_addresses_until_it_is_deleted() {
     world.populate().await;
     let create = async |name: &str, mut spec: Value| {
         spec["ports"] = ports();
-        let created =
-            world.create("services", service(name, spec)).await.map_err(|refused| refused.message)?;
+        let created = create_service(&world, name, spec).await.map_err(|refused| refused.message)?;
         Ok::<_, String>(created["spec"]["clusterIP"].as_str().unwrap().to_owned())
     };
     let named = |address: &str| json!({"clusterIP": address});
@@ -85,11 +83,10 @@ async fn two_servers_never_hand_out_one_address_twice() {
     let options = Options { service_cidrs: vec!["10.9.0.0/28".parse().unwrap()], ..Options::default() };
     let world = with_options(options.clone()).await;
     world.populate().await;
-    let shutdown = CancellationToken::new();
-    let other = Registry::start(Arc::new(world.kv.clone()), options, shutdown.clone()).await.unwrap();
-    other.ready().await.unwrap();
+    let other = World::start(world.kv.clone(), options, Default::default()).await;
+    other.registry.ready().await.unwrap();
     let creates = (0..14).map(|n| {
-        let registry = if n % 2 == 0 { &world.registry } else { &other };
+        let registry = if n % 2 == 0 { &world.registry } else { &other.registry };
         let (caller, target) = (&world.caller, at("services", ""));
         let body = service(&format!("s{n}"), json!({"type": "NodePort", "ports": ports()}));
         async move { registry.create(caller, &target, body, &World::strict()).await }
@@ -103,15 +100,14 @@ async fn two_servers_never_hand_out_one_address_twice() {
     let node_ports: HashSet<_> =
         objects.iter().map(|o| o["spec"]["ports"][0]["nodePort"].to_string()).collect();
     assert_eq!((addresses.len(), node_ports.len()), (14, 14));
-    let full = world.create("services", service("full", json!({"ports": ports()}))).await.unwrap_err();
+    let full = create_service(&world, "full", json!({"ports": ports()})).await.unwrap_err();
     assert_eq!(full.message, "Internal error occurred: failed to allocate a serviceIP: range is full");
-    shutdown.cancel();
 }
 
 #[tokio::test]
 async fn types_change_and_keep_what_they_can() {
     let world = world().await;
-    let created = world.create("services", service("a", json!({"ports": ports()}))).await.unwrap();
+    let created = create_service(&world, "a", json!({"ports": ports()})).await.unwrap();
     let target = at("services", "a");
     let opened = world.merge(&target, json!({"spec": {"type": "NodePort"}})).await.unwrap();
     let number = opened["spec"]["ports"][0]["nodePort"].as_u64().unwrap();
@@ -138,11 +134,7 @@ async fn types_change_and_keep_what_they_can() {
     let closed =
         world.merge(&target, json!({"spec": {"type": "ClusterIP", "ports": ports()}})).await.unwrap();
     assert!(closed["spec"]["ports"][0]["nodePort"].is_null());
-    world
-        .create(
-            "services",
-            service("b", json!({"type": "NodePort", "ports": [{"port": 80, "nodePort": number}]})),
-        )
+    create_service(&world, "b", json!({"type": "NodePort", "ports": [{"port": 80, "nodePort": number}]}))
         .await
         .unwrap();
 }
@@ -151,7 +143,7 @@ async fn types_change_and_keep_what_they_can() {
 async fn a_name_takes_the_place_of_an_address() {
     let world = world().await;
     let spec = json!({"type": "NodePort", "selector": {"a": "b"}, "ports": ports()});
-    let mut object = world.create("services", service("a", spec)).await.unwrap();
+    let mut object = create_service(&world, "a", spec).await.unwrap();
     object["spec"]["type"] = json!("ExternalName");
     object["spec"]["externalName"] = json!("example.com");
     let named = world.update("services", object).await.unwrap();
@@ -165,22 +157,18 @@ async fn a_name_takes_the_place_of_an_address() {
 #[tokio::test]
 async fn headless_and_external_services_have_no_address() {
     let world = world().await;
-    let headless = world
-        .create("services", service("h", json!({"clusterIP": "None", "selector": {"a": "b"}})))
-        .await
-        .unwrap();
+    let headless =
+        create_service(&world, "h", json!({"clusterIP": "None", "selector": {"a": "b"}})).await.unwrap();
     assert_eq!(headless["spec"]["clusterIPs"], json!(["None"]));
-    let external = world
-        .create("services", service("e", json!({"type": "ExternalName", "externalName": "example.com"})))
-        .await
-        .unwrap();
+    let external =
+        create_service(&world, "e", json!({"type": "ExternalName", "externalName": "example.com"}))
+            .await
+            .unwrap();
     assert!(external["spec"]["clusterIP"].is_null());
-    let refused = world.create("services", service("a.b", json!({"ports": ports()}))).await.unwrap_err();
+    let refused = create_service(&world, "a.b", json!({"ports": ports()})).await.unwrap_err();
     assert!(refused.message.contains("must not contain dots"), "{}", refused.message);
-    let unnamed = world
-        .create("services", service("u", json!({"ports": [{"port": 1}, {"port": 2}]})))
-        .await
-        .unwrap_err();
+    let unnamed =
+        create_service(&world, "u", json!({"ports": [{"port": 1}, {"port": 2}]})).await.unwrap_err();
     assert!(unnamed.message.contains("spec.ports[0].name: Required value"), "{}", unnamed.message);
 }
 
@@ -190,7 +178,7 @@ async fn what_nobody_holds_is_given_back() {
     let stray = json!({"metadata": {"name": "10.96.0.77", "labels": {"ipaddress.kubernetes.io/managed-by": "ipallocator.k8s.io"}},
         "spec": {"parentRef": {"resource": "services", "namespace": "d", "name": "gone"}}});
     world.create("ipaddresses", stray).await.unwrap();
-    let created = world.create("services", service("a", json!({"ports": ports()}))).await.unwrap();
+    let created = create_service(&world, "a", json!({"ports": ports()})).await.unwrap();
     let ip = created["spec"]["clusterIP"].as_str().unwrap();
     world.delete("ipaddresses", ip, Value::Null).await.unwrap();
     world.registry.list(&crate::support::scope("ipaddresses"), &Default::default()).await.unwrap();

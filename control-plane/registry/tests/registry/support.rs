@@ -9,7 +9,7 @@ use api::{
 use futures::StreamExt as _;
 use registry::{
     Caller, Deleted, Event, EventKind, FieldValidation, ListOptions, Listed, Options, PatchBody, Registry,
-    WatchOptions, WatchStream, WriteOptions, Written,
+    WatchOptions, WatchStream, WriteOptions, Written, encryption::Encryption,
 };
 use serde_json::{Value, json};
 use store_client::memory::MemoryKv;
@@ -34,11 +34,9 @@ pub async fn bare() -> World {
 
 pub async fn with_options(options: Options) -> World {
     let kv = MemoryKv::with_retention(&options.history.store_retention());
-    let shutdown = CancellationToken::new();
-    let registry = Registry::start(Arc::new(kv.clone()), options, shutdown.clone()).await.unwrap();
-    registry.ready().await.unwrap();
-    let caller = Caller { user: "alice".into(), groups: vec!["system:masters".into()], ..Caller::default() };
-    World { registry, kv, caller, shutdown }
+    let world = World::start(kv, options, Encryption::default()).await;
+    world.registry.ready().await.unwrap();
+    world
 }
 
 /// With namespace `d` and its default service account.
@@ -93,6 +91,15 @@ pub fn as_node(name: &str) -> Caller {
 }
 
 impl World {
+    /// Starts a server on a store, without waiting until it is ready.
+    pub async fn start(kv: MemoryKv, options: Options, encryption: Encryption) -> Self {
+        let (store, shutdown) = (Arc::new(kv.clone()), CancellationToken::new());
+        let registry = Registry::start_encrypted(store, options, encryption, shutdown.clone()).await.unwrap();
+        let caller =
+            Caller { user: "alice".into(), groups: vec!["system:masters".into()], ..Caller::default() };
+        Self { registry, kv, caller, shutdown }
+    }
+
     pub async fn populate(&self) {
         self.create("namespaces", json!({"metadata": {"name": "d"}})).await.unwrap();
         self.create("serviceaccounts", json!({"metadata": {"name": "default"}})).await.unwrap();
