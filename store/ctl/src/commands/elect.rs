@@ -11,7 +11,7 @@ use proto::etcd::v3electionpb::{CampaignRequest, LeaderRequest, ResignRequest};
 use super::GlobalFlags;
 use super::session::{interrupted, with_lease};
 use crate::Error;
-use crate::output::kv_answers::{self, Style};
+use crate::output::kv_answers;
 
 /// Seconds after which a leader that no longer answers has lost the election, as with etcdctl.
 const TTL_S: i64 = 60;
@@ -46,8 +46,7 @@ fn print(
     answer: &pb::RangeResponse,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
-    let style = Style { hex: global.hex, ..Style::default() };
-    global.print(&kv_answers::get(answer, style), out)?;
+    global.print(&kv_answers::get(answer, global.style()), out)?;
     Ok(out.flush()?)
 }
 

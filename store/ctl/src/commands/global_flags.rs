@@ -7,6 +7,7 @@ use proto::etcd::etcdserverpb::ResponseHeader;
 use crate::Error;
 use crate::connection::ConnectionFlags;
 use crate::output::fields::Fields;
+use crate::output::kv_answers::Style;
 use crate::output::{Answer, Format};
 
 /// What all commands of a family take.
@@ -41,5 +42,10 @@ impl GlobalFlags {
     /// Fields for `-w fields` that begin with those of the header.
     pub(super) fn fields(&self, header: Option<&ResponseHeader>) -> Fields {
         Fields::of(header, self.hex)
+    }
+
+    /// How keys and values are printed by default.
+    pub(super) fn style(&self) -> Style {
+        Style { hex: self.hex, ..Style::default() }
     }
 }

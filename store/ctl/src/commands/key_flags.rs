@@ -29,10 +29,7 @@ impl KeyFlags {
         let first = |key: Bytes| if key.is_empty() { open.clone() } else { key };
         let key = self.key.clone().map(Bytes::from);
         match (key, &self.range_end) {
-            (key, _) if self.prefix => Ok(match KeyRange::prefix(key.unwrap_or_default()) {
-                KeyRange::Interval { start, end } => (start, end),
-                KeyRange::Key(start) | KeyRange::From(start) => (first(start), open.clone()),
-            }),
+            _ if self.prefix => Ok(prefix_range(self.key.as_deref().unwrap_or_default())),
             (key, _) if self.from_key => Ok((first(key.unwrap_or_default()), open.clone())),
             (Some(key), Some(end)) => Ok((key, end.clone().into())),
             (Some(key), None) => Ok((key, Bytes::new())),
@@ -47,5 +44,16 @@ impl KeyFlags {
             None => Err(Error::Usage("name a key, or '' with --prefix for all of them".to_owned())),
             Some(_) => self.range(),
         }
+    }
+}
+
+/// The range of all keys with a prefix. No key is empty, so all keys are those from one zero byte on, which as a
+/// range end means that there is no end.
+pub fn prefix_range(prefix: &str) -> (Bytes, Bytes) {
+    let open = Bytes::from_static(&[0]);
+    match KeyRange::prefix(Bytes::from(prefix.to_owned())) {
+        KeyRange::Interval { start, end } => (start, end),
+        KeyRange::Key(start) | KeyRange::From(start) if start.is_empty() => (open.clone(), open),
+        KeyRange::Key(start) | KeyRange::From(start) => (start, open),
     }
 }

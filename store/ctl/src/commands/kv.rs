@@ -12,7 +12,7 @@ use super::kv_requests::{Del, Get, Put};
 use super::watch::{self, Watch};
 use super::{GlobalFlags, kv_history};
 use crate::Error;
-use crate::output::kv_answers::{self, Style};
+use crate::output::kv_answers;
 
 /// Read, write and watch keys.
 #[derive(Clone, Debug, clap::Subcommand)]
@@ -87,13 +87,13 @@ pub async fn run(
             let request = global.connection.within_size_limit(put.request(typed)?)?;
             let channel = global.connection.connect().await?;
             let answer = global.connection.kv_client(channel).put(request).await?.into_inner();
-            global.print(&kv_answers::put(&answer, style(&global)), out)
+            global.print(&kv_answers::put(&answer, global.style()), out)
         }
         Command::Del { global, del } => {
             let request = global.connection.within_size_limit(del.request()?)?;
             let channel = global.connection.connect().await?;
             let answer = global.connection.kv_client(channel).delete_range(request).await?.into_inner();
-            global.print(&kv_answers::delete(&answer, style(&global)), out)
+            global.print(&kv_answers::delete(&answer, global.style()), out)
         }
         Command::Watch { global, watch } => watch::run(&global, watch, input, out).await,
         Command::Compact { global, revision, physical } => {
@@ -106,10 +106,6 @@ pub async fn run(
             global.print_done(format!("compacted revision {revision}\n"), answer.header.as_ref(), out)
         }
     }
-}
-
-fn style(global: &GlobalFlags) -> Style {
-    Style { hex: global.hex, ..Style::default() }
 }
 
 /// Reads a value to the end of the input. Empty input is an error, as with etcdctl: it means that the command before

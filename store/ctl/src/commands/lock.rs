@@ -13,7 +13,7 @@ use tokio::process::Command;
 use super::GlobalFlags;
 use super::session::{interrupted, with_lease};
 use crate::Error;
-use crate::output::kv_answers::{self, Style};
+use crate::output::kv_answers;
 
 /// Acquire a lock, and hold it until a command ends or until interrupted
 #[derive(Clone, Debug, clap::Args)]
@@ -48,8 +48,7 @@ pub async fn run(lock: Lock, out: &mut (dyn Write + Send)) -> Result<(), Error> 
             None => {
                 let request = RangeRequest { key: locked.key.clone(), ..Default::default() };
                 let held = KvClient::new(channel.clone()).range(request).await?.into_inner();
-                let style = Style { hex: global.hex, ..Style::default() };
-                global.print(&kv_answers::get(&held, style), out)?;
+                global.print(&kv_answers::get(&held, global.style()), out)?;
                 out.flush()?;
                 interrupted().await
             }

@@ -13,17 +13,17 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use async_recursion::async_recursion as boxed;
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use proto::etcd::etcdserverpb as pb;
 use proto::etcd::etcdserverpb::kv_client::KvClient;
 use proto::etcd::etcdserverpb::request_op::Request as Operation;
 use proto::etcd::etcdserverpb::watch_client::WatchClient;
 use proto::etcd::mvccpb;
-use store_client::KeyRange;
 use tokio::time::MissedTickBehavior;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Status};
 
+use super::key_flags::prefix_range;
 use super::session::interrupted;
 use crate::Error;
 use crate::connection::{AuthenticatedChannel, ConnectionFlags};
@@ -170,10 +170,7 @@ struct Renaming {
 impl Renaming {
     fn key(&self, key: &Bytes) -> Bytes {
         let rest = key.get(self.stripped..).unwrap_or_default();
-        let mut renamed = BytesMut::with_capacity(self.prefix.len() + rest.len());
-        renamed.extend_from_slice(&self.prefix);
-        renamed.extend_from_slice(rest);
-        renamed.freeze()
+        [&self.prefix[..], rest].concat().into()
     }
 }
 
@@ -219,7 +216,7 @@ impl Copy {
         mut source: KvClient<AuthenticatedChannel>,
         prefix: &str,
     ) -> Result<i64, Error> {
-        let (mut key, range_end) = range(prefix);
+        let (mut key, range_end) = prefix_range(prefix);
         let mut revision = 0;
         loop {
             let request = pb::RangeRequest {
@@ -255,7 +252,7 @@ impl Copy {
         next: &mut i64,
         out: &mut (dyn Write + Send),
     ) -> Result<(), Error> {
-        let (key, range_end) = range(prefix);
+        let (key, range_end) = prefix_range(prefix);
         let create = pb::WatchCreateRequest {
             key,
             range_end,
@@ -349,17 +346,6 @@ impl Copy {
     }
 }
 
-/// The range of all keys with a prefix. No key is empty, so all keys are those from one zero byte on, which as a
-/// range end means that there is no end.
-fn range(prefix: &str) -> (Bytes, Bytes) {
-    let open = Bytes::from_static(&[0]);
-    match KeyRange::prefix(Bytes::from(prefix.to_owned())) {
-        KeyRange::Interval { start, end } => (start, end),
-        KeyRange::Key(start) | KeyRange::From(start) if start.is_empty() => (open.clone(), open),
-        KeyRange::Key(start) | KeyRange::From(start) => (start, open),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -396,7 +382,7 @@ mod tests {
 
     #[test]
     fn an_empty_prefix_is_the_range_of_all_keys() {
-        assert_eq!(range(""), (Bytes::from_static(&[0]), Bytes::from_static(&[0])));
-        assert_eq!(range("a"), ("a".into(), "b".into()));
+        assert_eq!(prefix_range(""), (Bytes::from_static(&[0]), Bytes::from_static(&[0])));
+        assert_eq!(prefix_range("a"), ("a".into(), "b".into()));
     }
 }

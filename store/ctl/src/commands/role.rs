@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use store_client::KeyRange;
 
 use super::GlobalFlags;
+use super::key_flags::prefix_range;
 use crate::Error;
 use crate::output::fields::Fields;
 use crate::output::{Answer, base64, listed};
@@ -101,10 +102,7 @@ impl Keys {
         let first = |key: Bytes| if key.is_empty() { open.clone() } else { key };
         let key = Bytes::from(self.key.clone());
         match (self.prefix, self.from_key, &self.end) {
-            (true, _, _) => match KeyRange::prefix(key) {
-                KeyRange::Interval { start, end } => (first(start), end),
-                KeyRange::Key(start) | KeyRange::From(start) => (first(start), open.clone()),
-            },
+            (true, _, _) => prefix_range(&self.key),
             (_, true, _) => (first(key), open.clone()),
             (_, _, Some(end)) => (first(key), end.clone().into()),
             (_, _, None) => (first(key), Bytes::new()),

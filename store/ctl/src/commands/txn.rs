@@ -27,7 +27,7 @@ use super::GlobalFlags;
 use super::kv_requests::{Del, Get, Put};
 use crate::Error;
 use crate::go_strings;
-use crate::output::kv_answers::{self, Style};
+use crate::output::kv_answers;
 
 /// Run a transaction that is read from standard input.
 #[derive(Clone, Debug, clap::Args)]
@@ -68,8 +68,7 @@ pub async fn run(
     let request = global.connection.within_size_limit(pb::TxnRequest { compare, success, failure })?;
     let channel = global.connection.connect().await?;
     let answer = global.connection.kv_client(channel).txn(request).await?.into_inner();
-    let style = Style { hex: global.hex, ..Style::default() };
-    global.print(&kv_answers::txn(&answer, style), out)
+    global.print(&kv_answers::txn(&answer, global.style()), out)
 }
 
 /// Reads lines up to an empty one, and parses each.

@@ -27,7 +27,7 @@ use super::key_flags::KeyFlags;
 use crate::Error;
 use crate::go_strings::{quoted, words};
 use crate::limits::RETRY_INTERVAL;
-use crate::output::kv_answers::{self, Style};
+use crate::output::kv_answers;
 
 /// Requests that wait to be sent. People type them one after the other.
 const REQUESTS_QUEUED_MAX: usize = 1;
@@ -319,8 +319,7 @@ async fn print_events(
     if answer.events.is_empty() {
         print_progress(answer, out)?;
     }
-    let style = Style { hex: global.hex, ..Style::default() };
-    global.print(&kv_answers::watch(answer, style), out)?;
+    global.print(&kv_answers::watch(answer, global.style()), out)?;
     out.flush()?;
     flags.run_program(answer).await
 }
