@@ -48,9 +48,7 @@ async fn what_makes_no_sense_here_is_said() {
             "There is nothing to defragment: space is given back when revisions are compacted.\n",
         )
         .await;
-    let error = store.ask("downgrade validate 3.5").await.unwrap_err();
-    assert!(error.contains("invalid downgrade target version"), "{error}");
-    let error = store.ask("downgrade enable older").await.unwrap_err();
-    assert!(error.contains("wrong downgrade target version format"), "{error}");
+    store.refuse("downgrade validate 3.5", "invalid downgrade target version").await;
+    store.refuse("downgrade enable older", "wrong downgrade target version format").await;
     store.check("downgrade cancel", "Downgrade cancel success, cluster version 3.6\n").await;
 }

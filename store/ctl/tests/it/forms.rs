@@ -77,17 +77,13 @@ async fn messages_are_printed_as_they_came() {
     store.check("kv put k v", "OK\n").await;
     let mut out = Vec::new();
     store.run(&["kv", "get", "k", "-w", "protobuf"], "", &mut out).await.unwrap();
-    let found: pb::RangeResponse = prost_of(&out);
+    let found: pb::RangeResponse = prost::Message::decode(out.as_slice()).unwrap();
     assert_eq!((found.count, found.kvs[0].value.clone()), (1, Bytes::from("v")));
     out.clear();
     store.run(&["member", "list", "-w", "protobuf"], "", &mut out).await.unwrap();
-    let found: pb::MemberListResponse = prost_of(&out);
+    let found: pb::MemberListResponse = prost::Message::decode(out.as_slice()).unwrap();
     assert_eq!(found.members.len(), 1);
     assert_eq!(store.exit_code(&["endpoint", "status", "-w", "protobuf"], "").await, 4);
-}
-
-fn prost_of<M: prost::Message + Default>(bytes: &[u8]) -> M {
-    M::decode(bytes).unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -152,12 +148,8 @@ async fn all_members_are_asked_although_one_is_gone() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_alarm_makes_a_member_unhealthy() {
-    use proto::etcd::etcdserverpb as pb;
     let store = start().await;
-    let channel = tonic::transport::Channel::from_shared(store.url.clone()).unwrap().connect().await.unwrap();
-    let action = pb::alarm_request::AlarmAction::Activate.into();
-    let raise = pb::AlarmRequest { action, member_id: 7, alarm: 1 };
-    pb::maintenance_client::MaintenanceClient::new(channel).alarm(raise).await.unwrap();
+    store.raise_alarm().await;
     let mut out = Vec::new();
     let outcome = store.run(&["endpoint", "health", "-w", "json"], "", &mut out).await;
     assert_eq!(outcome.unwrap_err(), "unhealthy cluster");

@@ -10,6 +10,7 @@ use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex};
 
 use clap::Parser;
+use proto::etcd::etcdserverpb as pb;
 use store::Server;
 use store_client::testing::DEADLINE;
 
@@ -121,6 +122,18 @@ impl Store {
         assert_eq!(self.ask(line).await.as_deref(), Ok(expected), "{line}");
     }
 
+    async fn refuse(&self, line: &str, expected: &str) {
+        let error = self.ask(line).await.expect_err(line);
+        assert!(error.contains(expected), "{line}: {error}");
+    }
+
+    /// Raises NOSPACE for member 7.
+    async fn raise_alarm(&self) {
+        let mut client = pb::maintenance_client::MaintenanceClient::connect(self.url.clone()).await.unwrap();
+        let action = pb::alarm_request::AlarmAction::Activate.into();
+        client.alarm(pb::AlarmRequest { action, member_id: 7, alarm: 1 }).await.unwrap();
+    }
+
     /// What etcdctl says, where it is installed.
     async fn etcdctl(&self, line: &str) -> Option<String> {
         self.etcdctl_with(line, "").await
@@ -209,8 +222,7 @@ async fn mistakes_are_named() {
         ("endpoint move-leader 77", "etcdserver: bad leader transferee"),
     ];
     for (line, expected) in cases {
-        let error = store.ask(line).await.unwrap_err();
-        assert!(error.contains(expected), "{line}: {error}");
+        store.refuse(line, expected).await;
     }
 }
 
@@ -260,16 +272,9 @@ async fn etcdctl_says_the_same() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn alarms_are_listed_and_ended() {
-    use proto::etcd::etcdserverpb as pb;
     let store = start().await;
     store.check("alarm list", "").await;
-    let raise = || async {
-        let channel = tonic::transport::Channel::from_shared(store.url.clone()).unwrap().connect().await;
-        let mut client = pb::maintenance_client::MaintenanceClient::new(channel.unwrap());
-        let action = pb::alarm_request::AlarmAction::Activate.into();
-        client.alarm(pb::AlarmRequest { action, member_id: 7, alarm: 1 }).await.unwrap();
-    };
-    raise().await;
+    store.raise_alarm().await;
     let line = "memberID:7 alarm:NOSPACE \n";
     store.check("alarm list", line).await;
     let Some(theirs) = store.etcdctl("alarm list").await else {
@@ -279,7 +284,7 @@ async fn alarms_are_listed_and_ended() {
     assert_eq!(theirs, line);
     store.check("alarm disarm", line).await;
     store.check("alarm disarm", "").await;
-    raise().await;
+    store.raise_alarm().await;
     assert_eq!(store.etcdctl("alarm disarm").await.as_deref(), Some(line));
     store.check("alarm list", "").await;
 }
@@ -423,8 +428,7 @@ async fn a_lock_is_held_while_a_command_runs() {
 async fn an_election_shows_who_is_elected() {
     let store = start().await;
     for (line, why) in [("elect e", "PROPOSAL"), ("elect -l e v", "cannot be used with")] {
-        let error = store.ask(line).await.unwrap_err();
-        assert!(error.contains(why), "{line}: {error}");
+        store.refuse(line, why).await;
     }
     let ends = |text: &str| text.ends_with("\nmine\n");
     let elected = store.see(&["elect", "e", "mine"], ends).await;

@@ -1,35 +1,19 @@
 //! `kontiki auth`, `user` and `role`, beside etcdctl where it is installed.
 
-use std::process::Command;
-
-use super::{Store, start};
-
-async fn refuse(store: &Store, line: &str, expected: &str) {
-    let error = store.ask(line).await.expect_err(line);
-    assert!(error.contains(expected), "{line}: {error}");
-}
-
-/// What etcdctl prints, where it is installed, or that it complains.
-async fn etcdctl(store: &Store, line: &str) -> Option<Result<String, ()>> {
-    let mut command = Command::new("etcdctl");
-    let endpoint = store.url.trim_start_matches("http://");
-    command.env("ETCDCTL_API", "3").args(line.split_whitespace()).args(["--endpoints", endpoint]);
-    let output = tokio::task::spawn_blocking(move || command.output()).await.unwrap().ok()?;
-    Some(if output.status.success() { Ok(String::from_utf8(output.stdout).unwrap()) } else { Err(()) })
-}
+use super::start;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn users_and_roles_are_managed_in_etcdctls_words() {
     let scratch = tempfile::tempdir().unwrap();
     let store = start().await;
     store.check("auth status", "Authentication Status: false\nAuthRevision: 1\n").await;
-    refuse(&store, "auth enable", "etcdserver: root user does not exist").await;
+    store.refuse("auth enable", "etcdserver: root user does not exist").await;
     store.check("user add root:secret", "User root created\n").await;
     // As long as auth is off, a user does no harm.
     store.check("kv put a 1 --user root:secret", "OK\n").await;
     store.check("auth enable", "Authentication Enabled\n").await;
-    refuse(&store, "kv get a", "etcdserver: user name is empty").await;
-    refuse(&store, "kv get a --user root:wrong", "etcdserver: authentication failed").await;
+    store.refuse("kv get a", "etcdserver: user name is empty").await;
+    store.refuse("kv get a --user root:wrong", "etcdserver: authentication failed").await;
     store.check("kv get a --user root --password secret", "a\n1\n").await;
     let root = "--user root:secret";
     store.check(&format!("auth status {root}"), "Authentication Status: true\nAuthRevision: 4\n").await;
@@ -48,9 +32,9 @@ async fn users_and_roles_are_managed_in_etcdctls_words() {
     store.check(&format!("user get ann {root}"), "User: ann\nRoles: app\n").await;
     for line in ["role get app", "role list", "user get ann", "user list"] {
         let (own, theirs) =
-            (store.ask(&format!("{line} {root}")).await, etcdctl(&store, &format!("{line} {root}")).await);
+            (store.ask(&format!("{line} {root}")).await, store.etcdctl(&format!("{line} {root}")).await);
         match theirs {
-            Some(theirs) => assert_eq!(own, theirs.map_err(|()| String::new()), "{line}"),
+            Some(theirs) => assert_eq!(own, Ok(theirs), "{line}"),
             None => test_support::skip("etcdctl"),
         }
     }
@@ -59,11 +43,11 @@ async fn users_and_roles_are_managed_in_etcdctls_words() {
     store.check(&format!("role get root {root}"), everything).await;
     let ann = "--user ann:pw";
     store.check(&format!("kv put app/1 v {ann}"), "OK\n").await;
-    refuse(&store, &format!("kv put conf v {ann}"), "etcdserver: permission denied").await;
+    store.refuse(&format!("kv put conf v {ann}"), "etcdserver: permission denied").await;
     store.check(&format!("kv get app/1 {ann}"), "app/1\nv\n").await;
-    refuse(&store, &format!("kv diff --prefix --from 2 {ann}"), "etcdserver: permission denied").await;
+    store.refuse(&format!("kv diff --prefix --from 2 {ann}"), "etcdserver: permission denied").await;
     let image = scratch.path().join("image");
-    refuse(&store, &format!("snapshot save {} {ann}", image.display()), "permission denied").await;
+    store.refuse(&format!("snapshot save {} {ann}", image.display()), "permission denied").await;
     store.ask(&format!("snapshot save {} {root}", image.display())).await.unwrap();
     store.ask(&format!("member list {ann}")).await.unwrap();
     assert!(store.ask(&format!("endpoint health {ann}")).await.unwrap().contains("is healthy"));
@@ -76,9 +60,9 @@ async fn users_and_roles_are_managed_in_etcdctls_words() {
     store.check(&format!("user revoke-role ann app {root}"), "Role app is revoked from user ann\n").await;
     store.check(&format!("user delete ann {root}"), "User ann deleted\n").await;
     store.check(&format!("role delete app {root}"), "Role app deleted\n").await;
-    refuse(&store, &format!("user delete root {root}"), "etcdserver: invalid auth management").await;
+    store.refuse(&format!("user delete root {root}"), "etcdserver: invalid auth management").await;
     store.check(&format!("auth disable {root}"), "Authentication Disabled\n").await;
     store.check("kv get a", "a\n1\n").await;
-    refuse(&store, "role grant-permission app execute k", "possible values: read, write, readwrite").await;
-    refuse(&store, "kv get a --password x", "--user").await;
+    store.refuse("role grant-permission app execute k", "possible values: read, write, readwrite").await;
+    store.refuse("kv get a --password x", "--user").await;
 }

@@ -79,8 +79,7 @@ async fn a_watch_that_cannot_be_says_so() {
     // Why, it has said before.
     assert!(error.contains("watch is canceled by the server"), "{error}");
     assert_eq!(store.exit_code(&["kv", "watch", "a", "--rev", "1"], "").await, 5);
-    let error = store.ask("kv watch a -i").await.unwrap_err();
-    assert!(error.contains("cannot be used with"), "{error}");
+    store.refuse("kv watch a -i", "cannot be used with").await;
 }
 
 /// Puts a value until a watch has printed it.
