@@ -8,6 +8,7 @@ use client::{
     Connection, Identity, Supervisor,
     grpc::{ClientTls, Remote},
 };
+use operations::files::read;
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
@@ -68,23 +69,13 @@ impl Default for Shared {
 }
 
 impl Options {
-    fn read(path: &PathBuf) -> Result<Vec<u8>, Error> {
-        std::fs::read(path)
-            .map_err(|source| crate::FileError { action: "read", path: path.clone(), source }.into())
-    }
-
     fn connect(&self) -> Result<Remote, Error> {
         crate::install_crypto();
-        let tls = ClientTls {
-            ca: Self::read(&self.ca)?,
-            cert: Self::read(&self.certificate)?,
-            key: Self::read(&self.key)?,
-        };
-        let bad = |why: &dyn std::fmt::Display| Error::Options(why.to_string());
+        let tls = ClientTls { ca: read(&self.ca)?, cert: read(&self.certificate)?, key: read(&self.key)? };
         if self.name.is_empty() || self.servers.is_empty() {
-            return Err(bad(&"name and servers must be set"));
+            return Err(Error::options("name and servers must be set"));
         }
-        Remote::connect(&self.servers, &tls).map_err(|why| bad(&why))
+        Remote::connect(&self.servers, &tls).map_err(Error::options)
     }
 
     fn supervisor(&self, remote: Remote) -> Result<Supervisor, Error> {
@@ -101,7 +92,7 @@ pub async fn scheduler(options: Options, stop: CancellationToken) -> Result<(), 
     let scheduling =
         crate::scheduling::options(options.scheduler_config.as_deref(), scheduler::Registry::default())?;
     let supervisor = supervisor.plugin(scheduler::Scheduling::new(scheduling));
-    supervisor.run(stop).await.map_err(|why| Error::Options(why.to_string()))
+    supervisor.run(stop).await.map_err(Error::options)
 }
 
 /// Runs the controllers while elected, until `stop`. The process impersonates the service account of each.
@@ -117,7 +108,7 @@ pub async fn controllers(options: Options, stop: CancellationToken) -> Result<()
         };
         Ok(Connection::new(Arc::new(objects)))
     });
-    let ca = String::from_utf8_lossy(&Options::read(&options.ca)?).into_owned();
+    let ca = String::from_utf8_lossy(&read(&options.ca)?).into_owned();
     let shared = &options.cluster;
     let settings = controllers::Options {
         external_cloud_provider: options.cloud_provider.is_some(),
@@ -125,6 +116,6 @@ pub async fn controllers(options: Options, stop: CancellationToken) -> Result<()
         local_volume_grace_seconds: shared.local_volume_grace_s,
         ..built_in::controller_options(shared.cluster_cidr, shared.node_grace_s, ca)
     };
-    let all = controllers::all(settings).map_err(|why| Error::Options(why.to_string()))?;
-    supervisor.plugins(all).run(stop).await.map_err(|why| Error::Options(why.to_string()))
+    let all = controllers::all(settings).map_err(Error::options)?;
+    supervisor.plugins(all).run(stop).await.map_err(Error::options)
 }

@@ -2,7 +2,7 @@
 
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
-    path::{Path, PathBuf},
+    path::PathBuf,
 };
 
 use apiserver::pki::Issued;
@@ -12,7 +12,7 @@ use tracing::{info, warn};
 
 use crate::{
     ServerOptions,
-    files::write_private,
+    files::{read_text, write_private},
     limits::RENEWAL_CHECK,
     pki::{self, Error, Pki},
 };
@@ -41,7 +41,7 @@ pub struct Files {
 impl Files {
     /// What they hold: certificate and key.
     pub fn read(&self) -> Result<(String, String), Error> {
-        Ok((read(&self.certificate)?, read(&self.key)?))
+        Ok((read_text(&self.certificate)?, read_text(&self.key)?))
     }
 }
 
@@ -100,7 +100,7 @@ impl CertificateRole {
 
     /// Makes a new one if that in use ends soon; says whether it did.
     fn renew(self, options: &ServerOptions, now: jiff::Timestamp) -> Result<bool, Error> {
-        let current = read(&self.files(options).certificate)?;
+        let current = read_text(&self.files(options).certificate)?;
         let is_due = apiserver::pki::needs_renewal(&current, now)?;
         if is_due {
             self.issue(options, &Pki::load(&options.pki_dir)?)?;
@@ -178,11 +178,6 @@ fn addresses(options: &ServerOptions, listeners: &[SocketAddr], others: &[IpAddr
     addresses
 }
 
-fn read(path: &Path) -> Result<String, Error> {
-    let text = std::fs::read_to_string(path);
-    Ok(text.map_err(|source| crate::files::FileError { action: "read", path: path.into(), source })?)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -193,7 +188,7 @@ mod tests {
         crate::install_crypto();
         let options = ServerOptions {
             tls_san: vec!["*.example.com".into(), "192.0.2.7".into()],
-            ..ServerOptions::in_dir(Path::new(""))
+            ..ServerOptions::in_dir(std::path::Path::new(""))
         };
         let issued = CertificateRole::Clients.create(&options, &Pki::create().unwrap()).unwrap();
         let certificate = CertificateDer::from_pem_slice(issued.certificate.as_bytes()).unwrap();

@@ -1,4 +1,4 @@
-//! Files that only their owner may read, such as keys.
+//! File operations whose errors name the path. New files are private to their owner, because many hold keys.
 
 use std::{
     fs, io,
@@ -18,21 +18,53 @@ pub struct FileError {
     pub source: io::Error,
 }
 
+/// Adds the action and the path to an I/O error, for `map_err`.
+pub fn failed(action: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> FileError {
+    let path = path.into();
+    move |source| FileError { action, path, source }
+}
+
+/// Reads a file that must exist.
+pub fn read(path: &Path) -> Result<Vec<u8>, FileError> {
+    fs::read(path).map_err(failed("read", path))
+}
+
+pub(crate) fn read_text(path: &Path) -> Result<String, FileError> {
+    fs::read_to_string(path).map_err(failed("read", path))
+}
+
+/// Removes a file if it exists.
+pub fn remove(path: &Path) -> Result<(), FileError> {
+    match fs::remove_file(path) {
+        Err(why) if why.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed.map_err(failed("remove", path)),
+    }
+}
+
+/// The bytes that unprivileged users can still write to the file system of a directory.
+pub fn free_bytes(directory: &Path) -> io::Result<u64> {
+    let disk = rustix::fs::statvfs(directory)?;
+    Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
+}
+
 /// Makes a directory and its parents, readable by the owner only.
 pub fn make_dir(path: &Path) -> Result<(), FileError> {
-    let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
-    made.map_err(|source| FileError { action: "make directory", path: path.to_owned(), source })
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(failed("make directory", path))
 }
 
 /// Replaces a file atomically and durably, readable by the owner only. Written by root, it keeps its owner, or gets that of its directory.
 pub fn write_private(path: &Path, bytes: &[u8]) -> Result<(), FileError> {
-    let failed = |source| FileError { action: "write", path: path.to_owned(), source };
     if let Some(dir) = path.parent() {
         make_dir(dir)?;
     }
     let owner = inherited_owner(path).filter(|(uid, _)| *uid != 0 && rustix::process::geteuid().is_root());
     let (uid, gid) = owner.unzip();
-    durable_file::Options::new().owner(uid, gid).write(path, bytes).map_err(failed)
+    durable_file::Options::new().owner(uid, gid).write(path, bytes).map_err(failed("write", path))
+}
+
+/// Writes a value as indented JSON, with [`write_private`].
+pub fn write_json(path: &Path, value: &impl serde::Serialize) -> Result<(), FileError> {
+    write_private(path, &serde_json::to_vec_pretty(value).map_err(|why| failed("write", path)(why.into()))?)
 }
 
 /// The user and group that must still be able to read a file after root has replaced it.

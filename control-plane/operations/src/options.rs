@@ -9,7 +9,10 @@ use api::Cidrs;
 use client::grpc::ClientTls;
 use serde::{Deserialize, Serialize};
 
-use crate::{PodEncryption, files::FileError};
+use crate::{
+    PodEncryption,
+    files::{FileError, failed},
+};
 
 /// The name of a server that founds a cluster and is given none.
 pub const DEFAULT_SERVER_NAME: &str = "server-1";
@@ -127,9 +130,7 @@ impl NodeOptions {
 
     /// Reads the CA and the client certificate.
     pub fn tls(&self) -> Result<ClientTls, FileError> {
-        let read = |path: &Path| {
-            std::fs::read(path).map_err(|source| FileError { action: "use", path: path.to_owned(), source })
-        };
+        let read = |path: &Path| std::fs::read(path).map_err(failed("use", path));
         Ok(ClientTls {
             ca: read(&self.ca)?,
             cert: read(&self.client_certificate)?,

@@ -30,7 +30,7 @@ use apiserver::{
 };
 
 use crate::{
-    files::{FileError, write_private},
+    files::{FileError, read_text, write_private},
     limits::CROSS_CERTIFICATES_MAX,
 };
 
@@ -105,9 +105,7 @@ impl Pki {
 
     /// The keys of a directory that must hold them: a cluster that runs cannot go over to others.
     pub fn load(dir: &Path) -> Result<Self, Error> {
-        let signing = dir.join("sa.key");
-        let text = std::fs::read_to_string(&signing);
-        let signing_key = text.map_err(|source| FileError { action: "read", path: signing, source })?;
+        let signing_key = read_text(&dir.join("sa.key"))?;
         Ok(Self {
             authority: Arc::new(Authority::load(&dir.join("ca.crt"), &dir.join("ca.key"))?),
             store: Arc::new(Authority::load(&Self::store_ca_path(dir), &dir.join("store-ca.key"))?),

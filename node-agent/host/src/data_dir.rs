@@ -11,12 +11,13 @@ use std::{
 };
 
 use kontiki::FileError;
-use operations::{backup, files, pki::Pki};
-
-use crate::{
-    config::{Config, Role, SERVER_USER},
-    service::failed,
+use operations::{
+    backup,
+    files::{self, failed},
+    pki::Pki,
 };
+
+use crate::config::{Config, Role, SERVER_USER};
 
 /// Marks a directory that an agent has claimed.
 const CLAIM: &str = ".kontiki-agent";

@@ -5,7 +5,8 @@
 
 use std::{convert::Infallible, fs, io, path::Path, time::Duration};
 
-use rustix::fs::{FallocateFlags, fallocate, statvfs};
+use operations::files::free_bytes;
+use rustix::fs::{FallocateFlags, fallocate};
 use tracing::{debug, info, warn};
 
 /// The file, in the data directory.
@@ -90,11 +91,6 @@ fn take(path: &Path) -> io::Result<()> {
     let writer = durable_file::Options::new().no_sync().create(path)?;
     fallocate(writer.file(), FallocateFlags::empty(), 0, BYTES)?;
     writer.commit()
-}
-
-fn free_bytes(directory: &Path) -> io::Result<u64> {
-    let found = statvfs(directory)?;
-    Ok(found.f_bavail.saturating_mul(found.f_frsize))
 }
 
 #[cfg(test)]

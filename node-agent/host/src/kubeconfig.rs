@@ -13,11 +13,14 @@ use kube::{
     client::Body,
     config::{KubeConfigOptions, KubeconfigError},
 };
-use operations::{files::write_private, pki::Pki};
+use operations::{
+    files::{failed, write_private},
+    pki::Pki,
+};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use crate::{config, service::failed};
+use crate::config;
 
 /// Largest answer that is read whole, in bytes.
 const ANSWER_BYTES_MAX: usize = 64 * 1024 * 1024;

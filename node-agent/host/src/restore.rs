@@ -16,6 +16,7 @@ use operations::{
         self, Key, Location, Source,
         restore::{self, Archive, Member},
     },
+    files::failed,
     join::address,
 };
 use serde_json::{Map, Value};
@@ -23,7 +24,6 @@ use serde_json::{Map, Value};
 use crate::{
     config::{self, Config, Flags, Role, SERVER_USER},
     install,
-    service::failed,
 };
 
 /// The copy of the configuration in an installed server's data directory.

@@ -13,10 +13,10 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use super::{
-    Entry, Error, Key, Location, Made, Manifest, Source, archive, failed,
+    Entry, Error, Key, Location, Made, Manifest, Source, archive,
     location::{Writer, expired},
-    read,
 };
+use crate::files::{failed, read};
 
 /// Bytes of configuration files in one backup. What does not fit is left out, with a warning.
 const FILES_BYTES_MAX: u64 = 16 << 20;

@@ -8,7 +8,8 @@ use std::{fmt, path::Path, str::FromStr};
 use age::{secrecy::ExposeSecret as _, x25519::Identity};
 use aws_lc_rs::hmac;
 
-use super::{Error, hex, read};
+use super::{Error, hex};
+use crate::files::read;
 
 /// A backup key: an X25519 identity of age, `AGE-SECRET-KEY-1...`.
 #[derive(Clone)]

@@ -13,10 +13,10 @@ use std::{
 use store::backup::file::Draft;
 
 use super::{
-    Error, Key, Options, Verified, archive, failed,
+    Error, Key, Options, Verified, archive,
     s3::{Bucket, Download, S3Error, Upload},
 };
-use crate::files::make_dir;
+use crate::files::{failed, free_bytes, make_dir};
 
 const PREFIX: &str = "kontiki-";
 const SUFFIX: &str = ".backup";
@@ -207,8 +207,8 @@ impl Writer {
 }
 
 fn check_room(dir: &Path, bytes: u64) -> Result<(), Error> {
-    let disk = rustix::fs::statvfs(dir).map_err(|why| failed("look at the disk of", dir)(why.into()))?;
-    let (free, needed) = (disk.f_bavail.saturating_mul(disk.f_frsize), bytes.saturating_add(FREE_BYTES_MIN));
+    let free = free_bytes(dir).map_err(failed("look at the disk of", dir))?;
+    let needed = bytes.saturating_add(FREE_BYTES_MIN);
     if free >= needed {
         return Ok(());
     }

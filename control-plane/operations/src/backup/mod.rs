@@ -45,7 +45,7 @@ pub use s3::S3Error;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 pub use socket::{is_served, now, save_snapshot};
 
-use crate::files::{FileError, write_private};
+use crate::files::failed;
 
 const STATE: &str = "backup-state";
 const STATUS: &str = "status.json";
@@ -155,10 +155,6 @@ pub fn source(data_dir: &Path) -> Result<Source, Error> {
     read_json(&data_dir.join(STATE).join(SOURCE))?.ok_or_else(|| Error::NoServer(data_dir.to_owned()))
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, FileError> {
-    fs::read(path).map_err(failed("read", path))
-}
-
 fn read_json<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, Error> {
     match fs::read(path) {
         Err(why) if why.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -167,16 +163,6 @@ fn read_json<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, Error> {
             Ok(Some(parsed.map_err(failed("read", path))?))
         }
     }
-}
-
-fn write_json(path: &Path, value: &impl Serialize) -> Result<(), FileError> {
-    write_private(path, &serde_json::to_vec_pretty(value).map_err(|why| failed("write", path)(why.into()))?)
-}
-
-/// An error with its file, for `map_err`.
-fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> FileError + use<> {
-    let path = path.to_owned();
-    move |source| FileError { action, path, source }
 }
 
 fn hex(bytes: &[u8]) -> String {

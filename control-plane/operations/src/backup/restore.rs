@@ -32,9 +32,9 @@ use store::{
 };
 use tracing::warn;
 
-use super::{Error, Key, Location, Manifest, Source, archive, failed, fence};
+use super::{Error, Key, Location, Manifest, Source, archive, fence};
 use crate::{
-    files::{make_dir, write_private},
+    files::{failed, make_dir, write_private},
     pki::Pki,
     presence,
 };

@@ -24,7 +24,8 @@ use object_store::{
 };
 use tracing::warn;
 
-use super::{Error, Options, read};
+use super::{Error, Options};
+use crate::files::read;
 
 /// Size of a part: the least that S3 takes.
 const PART_BYTES: usize = 5 << 20;

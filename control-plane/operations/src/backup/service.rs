@@ -11,9 +11,8 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 
-use super::{
-    Error, Key, Made, Options, SOURCE, STATE, STATUS, Source, Status, create::Job, socket, write_json,
-};
+use super::{Error, Key, Made, Options, SOURCE, STATE, STATUS, Source, Status, create::Job, socket};
+use crate::files::write_json;
 
 /// No scheduled backup is made sooner after the start: a server that crashes again and again must not replace its good backups.
 const FIRST_WAIT: Duration = Duration::from_secs(60);

@@ -18,7 +18,8 @@ use tokio::{
 };
 use tracing::warn;
 
-use super::{Error, Made, STATE, failed, service::Service};
+use super::{Error, Made, STATE, service::Service};
+use crate::files::failed;
 
 const FILE: &str = "socket";
 const BACK_UP: u8 = b'b';

@@ -15,7 +15,8 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use tracing::{error, info};
 
-use super::{Error, read_json, write_json};
+use super::{Error, read_json};
+use crate::files::write_json;
 
 const FILE: &str = "address.json";
 /// Time between two checks of the address. A change counts when two checks in a row find it.

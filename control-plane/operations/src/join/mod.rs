@@ -38,10 +38,10 @@ pub use admin::Admin;
 pub use cluster_info::Settings;
 pub use error::Error;
 pub use invitation::Invitation;
-use serde::{Serialize, de::DeserializeOwned};
+use serde::de::DeserializeOwned;
 pub use token::Token;
 
-use crate::files::{FileError, write_private};
+use crate::files::FileError;
 
 /// Port of `kontiki server` unless it was given another.
 pub const SERVER_PORT: u16 = 6443;
@@ -70,21 +70,4 @@ fn read(path: &Path) -> Result<Option<String>, Error> {
 fn read_json<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, Error> {
     let parsed = read(path)?.map(|text| serde_json::from_str(&text)).transpose();
     Ok(parsed.map_err(|why| FileError { action: "understand", path: path.to_owned(), source: why.into() })?)
-}
-
-fn write_json(path: &Path, value: &impl Serialize) -> Result<(), Error> {
-    let text = serde_json::to_vec_pretty(value);
-    let text =
-        text.map_err(|why| FileError { action: "write", path: path.to_owned(), source: why.into() })?;
-    Ok(write_private(path, &text)?)
-}
-
-/// Removes a file. That it is not there is success.
-fn remove(path: &Path) -> Result<(), Error> {
-    match std::fs::remove_file(path) {
-        Err(source) if source.kind() != std::io::ErrorKind::NotFound => {
-            Err(FileError { action: "remove", path: path.to_owned(), source }.into())
-        }
-        Ok(()) | Err(_) => Ok(()),
-    }
 }

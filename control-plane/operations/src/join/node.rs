@@ -30,13 +30,12 @@ use super::{
     Error, Invitation, JOINED,
     address::OwnAddress,
     cluster_info::Settings,
-    read_json, remove,
+    read_json,
     signing::{self, Usage},
-    write_json,
 };
 use crate::{
     NodeOptions,
-    files::{FileError, write_private},
+    files::{FileError, remove, write_json, write_private},
 };
 
 const OPTIONS: &str = "options.json";
@@ -65,7 +64,7 @@ impl Joined {
     }
 
     pub(super) fn write(&self, data_dir: &Path) -> Result<(), Error> {
-        write_json(&data_dir.join(JOINED), self)
+        Ok(write_json(&data_dir.join(JOINED), self)?)
     }
 
     /// The node whose data directory this was read from.
@@ -159,7 +158,7 @@ pub fn own_address(options: &NodeOptions) -> Result<Option<OwnAddress>, Error> {
 
 /// Records the options with which the agent starts.
 pub fn save_agent_options(data_dir: &Path, options: &impl Serialize) -> Result<(), Error> {
-    write_json(&data_dir.join(OPTIONS), options)
+    Ok(write_json(&data_dir.join(OPTIONS), options)?)
 }
 
 /// Reads what [`save_agent_options`] has recorded.
@@ -194,7 +193,7 @@ pub async fn leave(
     delete_node(&options).await.map_err(|why| Error::NodeRemains(name.clone(), Box::new(why)))?;
     remove(&dir.join(JOINED))?;
     remove(&options.client_certificate)?;
-    remove(&options.server_certificate)
+    Ok(remove(&options.server_certificate)?)
 }
 
 /// A node may not delete its Node, but may ask the controllers to.

@@ -17,9 +17,13 @@ use super::{
     cluster_info::Settings,
     membership::Admitted,
     peer_url::socket_address,
-    read, read_json, write_json,
+    read, read_json,
 };
-use crate::{Peer, ServerOptions, files::write_private, pki::Pki};
+use crate::{
+    Peer, ServerOptions,
+    files::{write_json, write_private},
+    pki::Pki,
+};
 
 /// Port at which the members of the store reach each other unless they are given another, as etcd's.
 const PEER_PORT: u16 = 2380;

@@ -15,7 +15,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::{Key, internal};
 use crate::{
-    files::{FileError, write_private},
+    files::{failed, write_private},
     limits::CROSS_CERTIFICATES_MAX,
     pki::{Pki, read_optional},
 };
@@ -127,10 +127,9 @@ pub(super) fn generation(dir: &Path) -> Result<u64, Status> {
 
 /// Writes the phases that the directory lacks. The first of them is generation `base + 1`. Blocks.
 pub(super) fn write(dir: &Path, base: u64, phases: &[Phase]) -> Result<(), Status> {
-    let failed = |action, source| internal(FileError { action, path: dir.to_owned(), source });
     // The servers of `kontiki up` share one directory.
-    let directory = File::open(dir).map_err(|source| failed("open", source))?;
-    directory.lock().map_err(|source| failed("lock", source))?;
+    let directory = File::open(dir).map_err(failed("open", dir)).map_err(internal)?;
+    directory.lock().map_err(failed("lock", dir)).map_err(internal)?;
     let current = generation(dir)?;
     for (number, phase) in (base + 1..).zip(phases).filter(|(number, _)| *number > current) {
         if let Some(new) = phase.get("encryption.yaml") {
@@ -174,9 +173,7 @@ fn cipher(key: Key, dir: &Path) -> Result<LessSafeKey, Status> {
         Key::Ca => "sa.key",
         Key::ServiceAccountKey | Key::EncryptionKey => "store-ca.key",
     };
-    let path = dir.join(unchanged);
-    let secret =
-        std::fs::read(&path).map_err(|source| internal(FileError { action: "read", path, source }))?;
+    let secret = crate::files::read(&dir.join(unchanged)).map_err(internal)?;
     let derived = Sha256::new().chain_update("kontiki rotation\0").chain_update(secret).finalize();
     Ok(LessSafeKey::new(
         UnboundKey::new(&AES_256_GCM, &derived).expect("a SHA-256 is as long as a key of AES-256"),

@@ -5,12 +5,10 @@ use std::path::{Path, PathBuf};
 use api::quantity::Quantity;
 use async_recursion::async_recursion as boxed;
 use http::Method;
+use operations::files::failed;
 use serde_json::{Value, json};
 
-use crate::{
-    kubeconfig::{self, Api},
-    service::failed,
-};
+use crate::kubeconfig::{self, Api};
 
 /// The name of all objects of the Prometheus add-on. Servers find its Service by it.
 pub const NAME: &str = "kontiki-prometheus";

@@ -10,14 +10,14 @@ use std::{
 use apiserver::pki::Validity;
 use client::error::chain;
 use kontiki::PodEncryption;
-use operations::pki::Pki;
+use operations::{files::failed, pki::Pki};
 use rustix::fs::{Mode, OFlags, statvfs};
 
 use super::{Finding, JOURNAL, RESTART, Skip, Subject, Verdict, probe};
 use crate::{
     config::{self, Role},
     install,
-    service::{UNIT, failed, node_client},
+    service::{UNIT, node_client},
     status::now_unix_ms,
 };
 

@@ -10,14 +10,14 @@ use std::{
 use async_recursion::async_recursion as boxed;
 use client::error::chain;
 use nix::unistd::{Uid, User};
-use operations::{files::write_private, pki::Pki};
+use operations::{
+    files::{failed, write_private},
+    pki::Pki,
+};
 use tracing::warn;
 
 use super::Error;
-use crate::{
-    config::{Config, KUBECONFIG, Role},
-    service::failed,
-};
+use crate::config::{Config, KUBECONFIG, Role};
 
 /// Its certificate is issued anew at this age, long before it expires.
 const AGE_MAX: Duration = Duration::from_secs(30 * 24 * 3600);

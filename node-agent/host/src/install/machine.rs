@@ -32,7 +32,7 @@ pub fn check(config: &Config) -> Result<(), Error> {
     if !Path::new("/run/systemd/system").exists() {
         return Err(Error::NoSystemd);
     }
-    let maps = std::fs::read("/proc/self/maps").map_err(service::failed("read", "/proc/self/maps"))?;
+    let maps = operations::files::read(Path::new("/proc/self/maps"))?;
     let mut faults = super::libraries::replaceable(&String::from_utf8_lossy(&maps));
     if config.has(Role::Agent) {
         for (binary, package) in NODE_BINARIES {

@@ -25,7 +25,7 @@ pub use kubeconfig::{renew_kubeconfig, write_kubeconfig};
 pub(crate) use machine::{NODE_BINARIES, SERVICE_PATH, has_binary, taken_ports};
 pub use machine::{check, require_root};
 use operations::{
-    files::write_private,
+    files::{failed, write_private},
     join::{Admin, Token},
 };
 use serde_json::json;
@@ -33,7 +33,7 @@ pub use uninstall::{Consent, LEFT, QuorumError, Refusal, uninstall};
 
 use crate::{
     config::{self, Config, Role},
-    service::{self, BINARY, UNIT, failed},
+    service::{self, BINARY, UNIT},
 };
 
 const UNIT_DIR: &str = "/etc/systemd/system";

@@ -98,7 +98,6 @@ impl Layout {
 
     /// Writes what the cluster consists of.
     pub fn write(&self, cluster: &Cluster) -> Result<(), Error> {
-        let text = serde_json::to_vec_pretty(cluster).expect("a cluster is plain data");
-        Ok(write_private(&self.cluster_file(), &text)?)
+        Ok(operations::files::write_json(&self.cluster_file(), cluster)?)
     }
 }

@@ -440,8 +440,7 @@ fn start_simulated(
 
 fn write_config(dir: &Path, options: &impl serde::Serialize) -> Result<String, Error> {
     let path = dir.join("config.json");
-    let text = serde_json::to_vec_pretty(options).expect("options are plain data");
-    state::write_private(&path, &text)?;
+    operations::files::write_json(&path, options)?;
     path.into_os_string().into_string().map_err(|path| Error::NotUtf8(path.into()))
 }
 

@@ -13,7 +13,7 @@ use std::{
 use client::error::chain;
 use nix::unistd::{self, Gid, Uid};
 use operations::{
-    files,
+    files::{self, failed},
     join::tokens::{self, SignedDuration, Tokens},
 };
 use rustix::{
@@ -22,7 +22,7 @@ use rustix::{
 };
 use serde_json::Value;
 
-use super::{Error, failed, health};
+use super::{Error, health};
 use crate::{
     config::{self, Config, Flags, Role, SERVER_USER},
     data_dir, program, restore,

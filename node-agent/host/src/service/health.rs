@@ -7,10 +7,10 @@ use client::grpc::ClientTls;
 use futures::future::select_ok;
 use k8s_openapi::api::{coordination::v1::Lease, core::v1::Node};
 use kontiki::agent;
-use operations::{http::Client, pki::Pki};
+use operations::{files::read, http::Client, pki::Pki};
 use serde_json::Value;
 
-use super::{failed, lock};
+use super::lock;
 use crate::config::{Config, Role};
 
 /// Longest that one probe takes.
@@ -76,7 +76,6 @@ pub async fn health(config: &Config, role: Role) -> Result<(), Unhealthy> {
 
 /// A client with the certificate of a node.
 pub fn node_client(options: &agent::Options) -> Result<Client, ProbeError> {
-    let read = |path: &std::path::Path| std::fs::read(path).map_err(failed("read", path));
     let (ca, cert, key) =
         (read(&options.ca)?, read(&options.client_certificate)?, read(&options.client_key)?);
     Ok(Client::new(&ClientTls { ca, cert, key })?)

@@ -10,12 +10,13 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
+use operations::files::failed;
 use rustix::{
     fs::{FlockOperation, fcntl_lock},
     process::{Flock, FlockType, Pid, Signal, fcntl_getlk, kill_process},
 };
 
-use super::{Error, RUN_DIR, failed};
+use super::{Error, RUN_DIR};
 use crate::config::Role;
 
 /// Longest wait for killed children, and how often they are looked at.

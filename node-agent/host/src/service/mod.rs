@@ -139,12 +139,3 @@ fn notify(states: &[NotifyState<'_>]) {
         warn!(%error, "cannot notify systemd");
     }
 }
-
-/// Makes the error of an action on a file.
-pub(crate) fn failed(
-    action: &'static str,
-    path: impl Into<PathBuf>,
-) -> impl FnOnce(io::Error) -> kontiki::FileError {
-    let path = path.into();
-    move |source| kontiki::FileError { action, path, source }
-}

@@ -8,10 +8,10 @@ use std::{
     process::Command,
 };
 
-use operations::pki::Pki;
+use operations::{files::failed, pki::Pki};
 use rustix::fs::{MemfdFlags, memfd_create};
 
-use super::{Error, STORE_ADDRESS, failed};
+use super::{Error, STORE_ADDRESS};
 use crate::config::{Config, Role};
 
 /// The flags with which a command names a store or credentials itself. Each has a variable too.

@@ -10,10 +10,11 @@ use std::{
 
 use async_recursion::async_recursion as boxed;
 use client::{backoff::Backoff, error::chain};
+use operations::files::failed;
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use tracing::{error, info, warn};
 
-use super::{BINARY, Error, SUPERVISED, Unhealthy, failed, lock};
+use super::{BINARY, Error, SUPERVISED, Unhealthy, lock};
 use crate::config::{Config, Role};
 
 /// How often the children are looked at. An adopted one may not be our child, so no signal tells of its end.

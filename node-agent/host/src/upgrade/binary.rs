@@ -9,12 +9,15 @@ use std::{
     time::Duration,
 };
 
-use operations::upgrade::{Connection, DIRECTORY, Spec, binary_file};
+use operations::{
+    files::{failed, free_bytes},
+    upgrade::{Connection, DIRECTORY, Spec, binary_file},
+};
 use sha2::{Digest as _, Sha256};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Error;
-use crate::service::{BINARY, failed};
+use crate::service::BINARY;
 
 /// Largest binary that is accepted.
 pub(super) const BYTES_MAX: u64 = 2 << 30;
@@ -57,9 +60,8 @@ pub(super) async fn is_present(spec: &Spec) -> Result<bool, Error> {
 pub(super) fn check_space(size_bytes: u64, copies: u64) -> Result<(), Error> {
     let installed = Path::new(BINARY).parent().unwrap_or(Path::new("/"));
     for (directory, copies) in [(Path::new(DIRECTORY), copies), (installed, 1)] {
-        let disk = rustix::fs::statvfs(directory).map_err(|why| failed("examine", directory)(why.into()))?;
-        let (free, needed) =
-            (disk.f_bavail.saturating_mul(disk.f_frsize), size_bytes * copies + FREE_BYTES_MIN);
+        let free = free_bytes(directory).map_err(failed("examine", directory))?;
+        let needed = size_bytes * copies + FREE_BYTES_MIN;
         if free < needed {
             let (free_mib, needed_mib) = (free >> 20, needed >> 20);
             return Err(Error::NoSpace { directory: directory.to_owned(), free_mib, needed_mib });

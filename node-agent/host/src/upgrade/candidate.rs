@@ -3,13 +3,13 @@
 use std::{fs, path::Path};
 
 use async_recursion::async_recursion as boxed;
-use operations::upgrade::Spec;
+use operations::{files::failed, upgrade::Spec};
 
 use super::{
     Error,
     binary::{self, Partial},
 };
-use crate::service::{BINARY, failed};
+use crate::service::BINARY;
 
 /// A checked copy of a new binary. It is deleted when dropped, unless it was published.
 pub struct Candidate {

@@ -9,7 +9,7 @@ use std::{
 use async_recursion::async_recursion as boxed;
 use client::error::chain;
 use operations::{
-    files::write_private,
+    files::{remove, write_private},
     upgrade::{Connection, Instruction, Report, State, Target, is_finalized, pending_file},
 };
 use tokio::time::{Instant, sleep};
@@ -62,7 +62,7 @@ pub async fn participate(supervisor: Supervisor) {
             }
             is_over &= followed.unwrap_or(false);
         }
-        if is_over && let Err(why) = record::remove(&pending_file()) {
+        if is_over && let Err(why) = remove(&pending_file()) {
             warn!(why = chain(&why), "new formats stay switched off");
         }
         if participants.iter().any(|one| one.has_finalized)

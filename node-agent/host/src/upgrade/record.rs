@@ -1,18 +1,18 @@
 //! What a machine remembers of an upgrade for each of its roles, and what it does next.
 
 use std::{
-    fs, io,
+    fs,
     path::{Path, PathBuf},
 };
 
 use operations::{
-    files::write_private,
+    files::{remove, write_private},
     upgrade::{DIRECTORY, Instruction, Report, State, Target},
 };
 use serde::{Deserialize, Serialize};
 
 use super::{Error, binary};
-use crate::{config::Role, service::failed};
+use crate::config::Role;
 
 /// It is on disk before the step that it describes, so that a power cut leaves no doubt which binary is to run.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -34,7 +34,7 @@ impl Record {
     }
 
     pub(super) fn remove(role: Role) -> Result<(), Error> {
-        remove(&path(role))
+        Ok(remove(&path(role))?)
     }
 
     /// The last instruction of the recorded upgrade, if this machine has missed it and is now told of a later one.
@@ -58,14 +58,6 @@ impl Record {
 pub fn binary_to_start(role: Role) -> Option<PathBuf> {
     let record = Record::read(role).filter(|record| record.report.state == State::Upgraded)?;
     binary::path(&record.instruction.spec).ok()
-}
-
-/// Removes a file. That it is not there is success.
-pub(super) fn remove(path: &Path) -> Result<(), Error> {
-    match fs::remove_file(path) {
-        Err(why) if why.kind() != io::ErrorKind::NotFound => Err(failed("remove", path)(why).into()),
-        Ok(()) | Err(_) => Ok(()),
-    }
 }
 
 fn path(role: Role) -> PathBuf {
