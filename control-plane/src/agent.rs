@@ -10,7 +10,10 @@ use async_recursion::async_recursion as boxed;
 use client::{Client, Informers, Supervisor, events::Recorder, grpc::Remote};
 use network::{firewall, policy::Enforcer, proxy};
 use node_agent::cri;
-use operations::join::upkeep::{self, Upkeep};
+use operations::{
+    files::failed,
+    join::upkeep::{self, Upkeep},
+};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
@@ -39,14 +42,8 @@ pub enum Error {
     #[error("cannot stop the ingress proxy: {0}")]
     Ingress(String),
     /// A certificate or key could not be read.
-    #[error("cannot use {path}", path = path.display())]
-    File {
-        /// Which.
-        path: PathBuf,
-        /// The cause.
-        #[source]
-        source: std::io::Error,
-    },
+    #[error(transparent)]
+    File(#[from] crate::FileError),
     /// The servers' addresses or our certificates cannot be used.
     #[error("cannot connect to the servers")]
     Connect(#[from] client::grpc::ConnectError),
@@ -365,7 +362,7 @@ async fn warn_of_firewalls(needs: firewall::Needs) {
 pub async fn clean_up(options: Options) -> Result<(), Error> {
     let options = options.settled()?;
     node_agent::host_paths::withdraw(&options.node_agent(PathBuf::new()))
-        .map_err(|source| Error::File { path: node_agent::host_paths::LOGS.into(), source })?;
+        .map_err(failed("use", node_agent::host_paths::LOGS))?;
     ingress_proxy::remove(&options).await?;
     dns_process::remove(&options.data_dir).await.map_err(Error::Dns)?;
     if options.container_runtime_endpoint.is_none() {

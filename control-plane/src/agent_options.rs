@@ -14,6 +14,7 @@ use network::{
     policy,
     proxy::{self, Proxy},
 };
+use operations::files::failed;
 use serde::{Deserialize, Serialize};
 
 use crate::{Component, agent::Error, http_proxy, ranges, registration, resolver::resolv_conf};
@@ -314,7 +315,7 @@ impl Options {
     pub(crate) fn settled(mut self) -> Result<Self, Error> {
         self.validate()?;
         let real = std::fs::create_dir_all(&self.data_dir).and_then(|()| self.data_dir.canonicalize());
-        self.data_dir = real.map_err(|source| Error::File { path: self.data_dir.clone(), source })?;
+        self.data_dir = real.map_err(failed("use", self.data_dir.clone()))?;
         Ok(self)
     }
 
@@ -324,8 +325,7 @@ impl Options {
 
     pub(crate) fn runtime(&self) -> Result<runtime::Options, Error> {
         let shim = if self.shim_command.is_empty() {
-            let program = std::env::current_exe()
-                .map_err(|source| Error::File { path: "/proc/self/exe".into(), source })?;
+            let program = std::env::current_exe().map_err(failed("use", "/proc/self/exe"))?;
             vec![program.display().to_string(), "shim".to_owned()]
         } else {
             self.shim_command.clone()

@@ -40,7 +40,7 @@ pub fn check_node(data_dir: &Path) -> Result<(), UnsupportedFormat> {
 pub(crate) fn claim_for_node(data_dir: &Path) -> Result<(), crate::agent::Error> {
     check_node(data_dir)?;
     let path = data_dir.join(NODE_MARKER);
-    let failed = |source| crate::agent::Error::File { path: path.clone(), source };
+    let failed = |source| crate::agent::Error::File(operations::files::failed("use", &path)(source));
     match std::fs::read(&path) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
             std::fs::create_dir_all(data_dir.join("agent")).map_err(failed)?;

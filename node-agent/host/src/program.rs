@@ -9,6 +9,7 @@ use std::{
 #[cfg(feature = "cluster")]
 use kontiki::monitoring::traces;
 use kontiki::store::{self, stderr};
+use operations::files;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde::de::DeserializeOwned;
 use tokio::runtime::{Builder, Runtime};
@@ -23,14 +24,8 @@ const CONFIG_BYTES_MAX: u64 = 1024 * 1024;
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// A file could not be read.
-    #[error("cannot read {path}", path = path.display())]
-    Read {
-        /// Which.
-        path: PathBuf,
-        /// The cause.
-        #[source]
-        source: std::io::Error,
-    },
+    #[error(transparent)]
+    Read(#[from] kontiki::FileError),
     /// A file is too large to be a configuration.
     #[error("{path} is larger than {CONFIG_BYTES_MAX} bytes", path = path.display())]
     TooLarge {
@@ -53,11 +48,10 @@ pub enum Error {
 
 /// Reads options from a JSON file.
 pub fn read_config<T: DeserializeOwned>(path: &Path) -> Result<T, Error> {
-    let failed = |source| Error::Read { path: path.to_owned(), source };
-    if std::fs::metadata(path).map_err(failed)?.len() > CONFIG_BYTES_MAX {
+    if std::fs::metadata(path).map_err(files::failed("read", path))?.len() > CONFIG_BYTES_MAX {
         return Err(Error::TooLarge { path: path.to_owned() });
     }
-    let text = std::fs::read(path).map_err(failed)?;
+    let text = files::read(path)?;
     serde_json::from_slice(&text).map_err(|source| Error::Config { path: path.to_owned(), source })
 }
 

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use super::{Error, machine, plan, process, state::Layout};
 use async_recursion::async_recursion as boxed;
+use operations::files::failed;
 
 /// What became of the cluster.
 #[derive(Clone, Debug, Default)]
@@ -51,11 +52,7 @@ pub async fn down(data_dir: &Path, delete: bool, progress: &(dyn Fn(&str) + Sync
     }
     if delete {
         let root = layout.root();
-        std::fs::remove_dir_all(root).map_err(|source| Error::File {
-            action: "delete",
-            path: root.into(),
-            source,
-        })?;
+        std::fs::remove_dir_all(root).map_err(failed("delete", root))?;
         result.deleted = true;
     }
     Ok(result)
@@ -69,25 +66,17 @@ async fn clean_up(dir: &Path, name: &str, progress: &(dyn Fn(&str) + Sync)) -> R
         return Ok(());
     }
     progress(&format!("removing the containers of {name}"));
-    let program = std::env::current_exe().map_err(|source| Error::File {
-        action: "find",
-        path: "/proc/self/exe".into(),
-        source,
-    })?;
+    let program = std::env::current_exe().map_err(failed("find", "/proc/self/exe"))?;
     let output = tokio::process::Command::new(&program)
         .args(["agent", "--clean-up", "--config"])
         .arg(&config)
         .stdin(std::process::Stdio::null())
         .output()
         .await
-        .map_err(|source| Error::File { action: "run", path: program.clone(), source })?;
+        .map_err(failed("run", &program))?;
     if output.status.success() {
         // Once is enough: what is there later belongs to others.
-        return std::fs::remove_file(&config).map_err(|source| Error::File {
-            action: "remove",
-            path: config,
-            source,
-        });
+        return Ok(std::fs::remove_file(&config).map_err(failed("remove", &config))?);
     }
     let said = String::from_utf8_lossy(&output.stderr).trim().to_owned();
     Err(Error::Process { name: format!("cleaning up after {name}"), what: "failed".into(), log: said })

@@ -7,6 +7,7 @@ use std::{
 
 use async_recursion::async_recursion as boxed;
 use node_agent::cri::{self, Runtime as _};
+use operations::files::failed;
 
 use super::{
     Error, process,
@@ -62,7 +63,7 @@ pub async fn import(nodes: &Nodes, file: &Path) -> Result<Vec<String>, Error> {
     let names = names_in(&nodes.archives.with_file_name("importing"), file)?;
     crate::data_dir::record_import(&nodes.archives, name.as_ref())?;
     let copied = durable_file::Options::new().copy(file, &nodes.archives.join(name));
-    copied.map_err(|source| Error::File { action: "copy", path: file.to_owned(), source })?;
+    copied.map_err(failed("copy", file))?;
     let deadline = Instant::now() + IMPORT_TIMEOUT;
     for (node, dir) in &nodes.running {
         let runtime = runtime(node, dir)?;

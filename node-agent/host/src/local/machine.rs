@@ -13,6 +13,7 @@ use std::{
 use ipnet::{IpNet, Ipv4Net};
 use network::firewall;
 use nix::sched::{CloneFlags, setns, unshare};
+use operations::files::failed;
 
 use super::{
     Error,
@@ -81,7 +82,7 @@ pub fn enter(node: &kontiki::agent::Options) -> Result<(), Error> {
         }
         Ok(())
     });
-    entered.map_err(|source| Error::File { action: "enter the namespace", path: path.clone(), source })
+    Ok(entered.map_err(failed("enter the namespace", path))?)
 }
 
 /// Every CIDR that has a route or an address on this machine, service CIDRs of other clusters included.
@@ -118,11 +119,8 @@ pub fn prepare(segment: &Segment, cluster: &Cluster) -> Result<(), Error> {
     }
     run(&["ip", "addr", "replace", &format!("{gateway}/{}", subnet.prefix_len()), "dev", bridge])?;
     run(&["ip", "link", "set", bridge, "up"])?;
-    fs::write("/proc/sys/net/ipv4/ip_forward", "1").map_err(|source| Error::File {
-        action: "write",
-        path: "/proc/sys/net/ipv4/ip_forward".into(),
-        source,
-    })?;
+    fs::write("/proc/sys/net/ipv4/ip_forward", "1")
+        .map_err(failed("write", "/proc/sys/net/ipv4/ip_forward"))?;
     masquerade(bridge, *subnet)?;
     cluster.agents.iter().try_for_each(|agent| connect(agent, bridge, gateway, subnet.prefix_len()))?;
     if cluster.has_ipv6() { add_ipv6(segment, &cluster.agents) } else { Ok(()) }

@@ -46,8 +46,8 @@ pub use up::{Request, Started, up};
 pub enum Error {
     #[error(transparent)]
     Format(#[from] kontiki::data_format::UnsupportedFormat),
-    #[error("cannot {action} {path}", path = path.display())]
-    File { action: &'static str, path: PathBuf, source: std::io::Error },
+    #[error(transparent)]
+    File(#[from] kontiki::FileError),
     #[error("{path} cannot be understood: {why}", path = path.display())]
     State { path: PathBuf, why: String },
     #[error("there is no cluster in {dir}; `kontiki up --data-dir {dir}` starts one", dir = dir.display())]
@@ -86,12 +86,6 @@ pub enum Error {
     UnnamedImage(PathBuf),
     #[error("cannot reach the runtime of {node}")]
     Runtime { node: String, source: Box<node_agent::cri::Error> },
-}
-
-impl From<kontiki::FileError> for Error {
-    fn from(kontiki::FileError { action, path, source }: kontiki::FileError) -> Self {
-        Self::File { action, path, source }
-    }
 }
 
 /// The port that was asked for, or else that of the cluster that `up` started in this directory, if there is one.

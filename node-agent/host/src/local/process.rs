@@ -9,6 +9,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use operations::files::failed;
+
 use super::{Error, state};
 
 /// How much of a log is shown when its process ends too early.
@@ -38,10 +40,6 @@ fn runs_from(dir: &str, command: &[u8], stat: &str) -> bool {
 
 /// Starts a process that outlives us, with its output in `DIR/log`.
 pub fn start(program: &Path, arguments: &[String], dir: &Path) -> Result<u32, Error> {
-    let failed = |action, path: &Path| {
-        let path = path.to_owned();
-        move |source| Error::File { action, path, source }
-    };
     state::make_dir(dir)?;
     let log_path = dir.join("log");
     let log = fs::OpenOptions::new()

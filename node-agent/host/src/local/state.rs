@@ -83,7 +83,7 @@ impl Layout {
             Err(why) if why.kind() == io::ErrorKind::NotFound => {
                 return Err(Error::NoCluster { dir: self.root.clone() });
             }
-            Err(source) => return Err(Error::File { action: "read", path, source }),
+            Err(source) => return Err(kontiki::FileError { action: "read", path, source }.into()),
         };
         let cluster: Cluster = match serde_json::from_slice(&text) {
             Ok(cluster) => cluster,

@@ -10,7 +10,7 @@ use std::{
 use apiserver::pki::is_issued_by;
 use async_recursion::async_recursion as boxed;
 use kontiki::{Peer, agent};
-use operations::pki::Pki;
+use operations::{files::failed, pki::Pki};
 
 use super::{
     Error, machine,
@@ -86,11 +86,7 @@ pub async fn up(request: Request, progress: &(dyn Fn(&str) + Sync)) -> Result<St
     let kubeconfig = write_kubeconfig(&layout, &request, &cluster, &pki)?;
     copy_images(&layout, &request.images)?;
     if let Some(file) = &request.private_registry {
-        link_registries(&layout, file).map_err(|source| Error::File {
-            action: "link",
-            path: file.clone(),
-            source,
-        })?;
+        link_registries(&layout, file).map_err(failed("link", file))?;
     }
     if let Some(segment) = &cluster.segment {
         progress(&format!("preparing the network of {} nodes on {}", cluster.agents.len(), segment.bridge));
@@ -294,11 +290,7 @@ fn copy_images(layout: &Layout, images: &[PathBuf]) -> Result<(), Error> {
         let Some(name) = image.file_name() else {
             return Err(Error::NoArchive(image.clone()));
         };
-        std::fs::copy(image, layout.images().join(name)).map_err(|source| Error::File {
-            action: "copy",
-            path: image.clone(),
-            source,
-        })?;
+        std::fs::copy(image, layout.images().join(name)).map_err(failed("copy", image))?;
     }
     Ok(())
 }
