@@ -24,10 +24,8 @@ use std::{
     sync::Arc,
 };
 
-use apiserver::{
-    Pem,
-    pki::{self, Authority, Issued},
-};
+use apiserver::pki::{self, Authority, Issued};
+use client::grpc::ClientTls;
 
 use crate::{
     files::{FileError, read_text, write_private},
@@ -143,11 +141,6 @@ impl Pki {
         self.authority.key()
     }
 
-    /// The key that signs service account tokens.
-    pub fn signing_key(&self) -> Pem {
-        Pem::Inline(self.signing_key.clone())
-    }
-
     /// The certificate of the store's CA, as PEM.
     pub fn store_ca(&self) -> &str {
         &self.store_trusted
@@ -206,6 +199,25 @@ impl Pki {
     /// A certificate for a client.
     pub fn client(&self, user: &str, groups: &[&str]) -> Result<Issued, Error> {
         Ok(self.authority.issue_client(user, groups)?)
+    }
+
+    /// A new client certificate, with the CA that the client trusts.
+    pub fn client_tls(&self, user: &str, groups: &[&str]) -> Result<ClientTls, Error> {
+        let Issued { certificate, key } = self.client(user, groups)?;
+        Ok(ClientTls { ca: self.ca().into(), cert: certificate.into(), key: key.into() })
+    }
+
+    /// The names and contents of the files of a node that does not join with a token. Each key precedes its certificate.
+    pub fn node_files(&self, node: &str, address: IpAddr) -> Result<[(&'static str, String); 5], Error> {
+        let client = self.client(&api::identity::node_user(node), &["system:nodes"])?;
+        let server = self.node_server(node, address)?;
+        Ok([
+            ("ca.crt", self.ca().to_owned()),
+            ("client.key", client.key),
+            ("client.crt", client.certificate),
+            ("server.key", server.key),
+            ("server.crt", server.certificate),
+        ])
     }
 
     /// A kubeconfig with all rights for people, one context per server, the first of them chosen.

@@ -3,10 +3,7 @@
 use std::{net::Ipv4Addr, sync::Arc};
 
 use api::objects::Objects;
-use client::{
-    Informers,
-    grpc::{ClientTls, Remote},
-};
+use client::{Informers, grpc::Remote};
 use k8s_openapi::api::core::v1::Node;
 use tokio::task::JoinSet;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -60,8 +57,7 @@ impl Nodes {
 /// A connection with the identity of the node, which fails over between the servers.
 fn connect(servers: &[ControlPlane], node: &str) -> Result<Arc<dyn Objects>, Error> {
     let pki = servers[0].pki();
-    let issued = pki.client(&api::identity::node_user(node), &["system:nodes"])?;
-    let tls = ClientTls { ca: pki.ca().into(), cert: issued.certificate.into(), key: issued.key.into() };
+    let tls = pki.client_tls(&api::identity::node_user(node), &["system:nodes"])?;
     let urls: Vec<String> = servers.iter().map(ControlPlane::url).collect();
     Ok(Arc::new(Remote::connect(&urls, &tls).map_err(|why| Error::Client(why.into()))?))
 }

@@ -38,12 +38,7 @@ async fn a_server_reaches_a_node_through_its_tunnel_until_its_certificate_is_rev
     tokio::spawn(tunnels.clone().run(agent.local_addr().unwrap().port()));
 
     let (pki, address) = (server.pki(), server.address());
-    let issued = pki.client("admin", &["system:masters"]).unwrap();
-    let tls = client::grpc::ClientTls {
-        ca: pki.ca().into(),
-        cert: issued.certificate.into(),
-        key: issued.key.into(),
-    };
+    let tls = pki.client_tls("admin", &["system:masters"]).unwrap();
     let admin = operations::http::Client::new(&tls).unwrap();
     assert_eq!(
         admin.get(address.port(), "/kontiki/tunnel").await.unwrap(),

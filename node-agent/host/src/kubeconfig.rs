@@ -13,10 +13,7 @@ use kube::{
     client::Body,
     config::{KubeConfigOptions, KubeconfigError},
 };
-use operations::{
-    files::{failed, write_private},
-    pki::Pki,
-};
+use operations::files::failed;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -47,8 +44,6 @@ pub enum Error {
     NoServer,
     #[error(transparent)]
     File(#[from] kontiki::FileError),
-    #[error(transparent)]
-    Pki(#[from] operations::pki::Error),
     #[error(transparent)]
     Request(#[from] http::Error),
     #[error("cannot reach the server at {server}")]
@@ -204,26 +199,4 @@ pub fn at_moment(kubeconfig: &Kubeconfig, at: Moment) -> Result<Value, Error> {
 pub fn address_at(url: &str, at: Moment) -> String {
     let server = url.split_once(past::PREFIX).map_or(url, |(server, _)| server);
     format!("{}{}{at}", server.trim_end_matches('/'), past::PREFIX)
-}
-
-/// Issues the certificates of a node that does not join with a token, and writes them to `out`.
-pub fn write_node(
-    pki: &Pki,
-    node: &str,
-    address: std::net::IpAddr,
-    out: &std::path::Path,
-) -> Result<(), Error> {
-    let client = pki.client(&format!("system:node:{node}"), &["system:nodes"])?;
-    let server = pki.node_server(node, address)?;
-    let files = [
-        ("ca.crt", pki.ca()),
-        ("client.crt", client.certificate.as_str()),
-        ("client.key", client.key.as_str()),
-        ("server.crt", server.certificate.as_str()),
-        ("server.key", server.key.as_str()),
-    ];
-    for (name, text) in files {
-        write_private(&out.join(name), text.as_bytes())?;
-    }
-    Ok(())
 }

@@ -10,10 +10,7 @@ use std::{
 
 use api::objects::Objects;
 use async_recursion::async_recursion as boxed;
-use client::{
-    Client, Informers,
-    grpc::{ClientTls, Remote},
-};
+use client::{Client, Informers, grpc::Remote};
 use futures::{StreamExt, stream};
 use k8s_openapi::api::core::v1::{Node, Taint};
 pub use node_sim::{Event, EventKind, Machine, SIMULATED, Watches, annotations};
@@ -213,12 +210,7 @@ fn servers_of(data_dir: &Path) -> Result<Vec<String>, Error> {
 }
 
 fn connect(pki: &Pki, servers: &[String], node: &str) -> Result<Arc<dyn Objects>, Error> {
-    let issued = pki.client(&api::identity::node_user(node), &["system:nodes"])?;
-    let tls = ClientTls {
-        ca: pki.ca().into(),
-        cert: issued.certificate.into_bytes(),
-        key: issued.key.into_bytes(),
-    };
+    let tls = pki.client_tls(&api::identity::node_user(node), &["system:nodes"])?;
     Ok(Arc::new(Remote::connect(servers, &tls)?))
 }
 

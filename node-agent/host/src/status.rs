@@ -8,7 +8,7 @@ use std::{
 
 use api::objects::{ListOptions, Scope};
 use async_recursion::async_recursion as boxed;
-use client::{error::chain, grpc::ClientTls, typed};
+use client::{error::chain, typed};
 use futures::future::join_all;
 use http::{Method, Uri};
 use k8s_openapi::api::core::v1;
@@ -244,8 +244,7 @@ impl Access {
 
     fn of_server(data_dir: &Path, port: u16) -> Result<Self, ProbeError> {
         let pki = Pki::load(&data_dir.join("pki"))?;
-        let own = pki.client("kontiki-status", &["system:masters"])?;
-        let tls = ClientTls { ca: pki.ca().into(), cert: own.certificate.into(), key: own.key.into() };
+        let tls = pki.client_tls("kontiki-status", &["system:masters"])?;
         let client = Client::new(&tls)?;
         Ok(Self { client, known: vec![loopback(port)], own_port: Some(port) })
     }

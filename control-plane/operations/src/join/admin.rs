@@ -43,12 +43,7 @@ impl Admin {
 
     /// A new client certificate with all rights.
     pub(super) fn tls(pki: &Pki, user: &str) -> Result<ClientTls, Error> {
-        let admin = pki.client(user, &["system:masters"])?;
-        Ok(ClientTls {
-            ca: pki.ca().as_bytes().to_vec(),
-            cert: admin.certificate.into_bytes(),
-            key: admin.key.into_bytes(),
-        })
+        Ok(pki.client_tls(user, &["system:masters"])?)
     }
 
     /// Its client, which any server of the cluster accepts.

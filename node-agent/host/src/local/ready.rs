@@ -32,25 +32,19 @@ pub struct Answer {
 pub struct Probe {
     http: operations::http::Client,
     tls: ClientTls,
-    store: ClientTls,
+    store: ClientTlsConfig,
 }
 
 impl Probe {
     /// With a certificate made for the occasion.
     pub fn new(layout: &Layout) -> Result<Self, Error> {
         let pki = Pki::open(&layout.pki())?;
-        let admin = pki.client("kontiki-status", &["system:masters"])?;
-        let tls = ClientTls {
-            ca: pki.ca().as_bytes().to_vec(),
-            cert: admin.certificate.clone().into_bytes(),
-            key: admin.key.clone().into_bytes(),
-        };
+        let tls = pki.client_tls("kontiki-status", &["system:masters"])?;
         let store = pki.store_client("kontiki-status")?;
-        let store = ClientTls {
-            ca: pki.store_ca().as_bytes().to_vec(),
-            cert: store.certificate.into_bytes(),
-            key: store.key.into_bytes(),
-        };
+        let store = ClientTlsConfig::new()
+            .ca_certificate(Certificate::from_pem(pki.store_ca()))
+            .identity(Identity::from_pem(&store.certificate, &store.key))
+            .domain_name("localhost");
         let http = operations::http::Client::new(&tls)?;
         Ok(Self { http, tls, store })
     }
@@ -65,12 +59,9 @@ impl Probe {
 
     /// Whether the server's store member leads, by the etcd API.
     async fn leads(&self, server: &Server) -> Result<bool, Box<dyn std::error::Error + Send + Sync>> {
-        let tls = ClientTlsConfig::new()
-            .ca_certificate(Certificate::from_pem(&self.store.ca))
-            .identity(Identity::from_pem(&self.store.cert, &self.store.key))
-            .domain_name("localhost");
         let endpoint = Endpoint::from_shared(format!("https://127.0.0.1:{}", server.etcd_port))?;
-        let channel = endpoint.tls_config(tls)?.connect_timeout(ANSWER_TIMEOUT).connect().await?;
+        let channel =
+            endpoint.tls_config(self.store.clone())?.connect_timeout(ANSWER_TIMEOUT).connect().await?;
         let status = MaintenanceClient::new(channel).status(StatusRequest {}).await?.into_inner();
         let own = status.header.map(|header| header.member_id);
         Ok(status.leader != 0 && own == Some(status.leader))

@@ -274,12 +274,8 @@ pub(crate) fn renew_credentials(layout: &Layout, pki: &Pki) -> Result<(), Error>
 }
 
 fn write_agent_keys(keys: &Path, agent: &Agent, address: IpAddr, pki: &Pki) -> Result<(), Error> {
-    let client = pki.client(&api::identity::node_user(&agent.name), &["system:nodes"])?;
-    let server = pki.node_server(&agent.name, address)?;
-    state::write_private(&keys.join("ca.crt"), pki.ca().as_bytes())?;
-    for (name, issued) in [("client", client), ("server", server)] {
-        state::write_private(&keys.join(format!("{name}.key")), issued.key.as_bytes())?;
-        state::write_private(&keys.join(format!("{name}.crt")), issued.certificate.as_bytes())?;
+    for (name, text) in pki.node_files(&agent.name, address)? {
+        state::write_private(&keys.join(name), text.as_bytes())?;
     }
     Ok(())
 }

@@ -83,8 +83,7 @@ pub fn node_client(options: &agent::Options) -> Result<Client, ProbeError> {
 
 async fn server(config: &Config) -> Result<(), ProbeError> {
     let pki = Pki::load(&config.data_dir(Role::Server).join("pki"))?;
-    let own = pki.client("kontiki-run", &["system:monitoring"])?;
-    let tls = ClientTls { ca: pki.ca().into(), cert: own.certificate.into(), key: own.key.into() };
+    let tls = pki.client_tls("kontiki-run", &["system:monitoring"])?;
     let client = Client::new(&tls)?;
     match client.get(config.api_port(), "/readyz").await? {
         200 => Ok(()),
