@@ -8,6 +8,7 @@ use std::{
 
 use async_recursion::async_recursion as boxed;
 use client::{Client, Informers, Supervisor, events::Recorder, grpc::Remote};
+use futures::FutureExt as _;
 use network::{firewall, policy::Enforcer, proxy};
 use node_agent::cri;
 use operations::{
@@ -83,9 +84,12 @@ impl Error {
     }
 }
 
+/// The tasks of a node. Each returns its name and its result.
+type Parts = JoinSet<(&'static str, Result<(), Error>)>;
+
 /// A running node.
 pub struct Agent {
-    parts: JoinSet<(&'static str, Result<(), Error>)>,
+    parts: Parts,
     stop: CancellationToken,
     handle: node_agent::agent::Handle,
     _lock: Option<std::fs::File>,
@@ -101,7 +105,7 @@ impl Agent {
         let lock = upkeep::lock(&options.operations())?;
         let objects: Arc<Remote> = Arc::new(Remote::connect(&options.servers, &options.tls()?)?);
         let stop = CancellationToken::new();
-        let mut parts = JoinSet::new();
+        let mut parts = Parts::new();
 
         let (socket, pod_network) = match &options.container_runtime_endpoint {
             Some(socket) => (socket.clone(), None),
@@ -110,11 +114,7 @@ impl Agent {
                 let (socket, dirs) = (of.socket.clone(), of.image_dirs.clone());
                 let server = runtime::Server::start(of).await?;
                 let network = server.pod_network();
-                let (store, watching) = (server.images(), stop.clone());
-                parts.spawn(async move {
-                    image_import::follow(store, dirs, watching).await;
-                    ("image import", Ok(()))
-                });
+                spawn(&mut parts, "image import", image_import::follow(server.images(), dirs, stop.clone()));
                 parts.spawn(async move {
                     ("the container runtime", server.serve(ending).await.map_err(Error::from))
                 });
@@ -159,40 +159,27 @@ impl Agent {
         let health = proxy::Health::default();
         let (outages, proxy_health) = (health.outages(), health.clone());
         let serving = health.clone().serve(options.name.clone(), informers.clone(), stop.clone());
-        parts.spawn(async move {
-            serving.await;
-            ("the health of the service proxy", Ok(()))
-        });
+        spawn(&mut parts, "the health of the service proxy", serving);
         let (recorder, events) = Recorder::new(Client::new(objects.clone()), "service-proxy", &options.name);
-        let ending = stop.clone();
-        parts.spawn(async move {
-            events.run(ending).await;
-            ("the events of the service proxy", Ok(()))
-        });
+        spawn(&mut parts, "the events of the service proxy", events.run(stop.clone()));
         let remote_nodes = RemoteNodes::new(&options);
         let (remote, of, ending) = (remote_nodes.clone(), informers.clone(), stop.clone());
         let client = Client::new(objects.clone());
-        parts.spawn(async move {
-            ending.run_until_cancelled(Box::pin(remote.run(&client, &of))).await;
-            ("the tunnel to other clusters", Ok(()))
+        spawn(&mut parts, "the tunnel to other clusters", async move {
+            ending.run_until_cancelled(Box::pin(remote.run(&client, &of))).await
         });
         for proxy in options.proxies() {
             let proxy = proxy.recording_to(recorder.clone()).following(remote_nodes.reachability());
             let (proxy, of, ending) = (proxy.reporting_to(health.clone()), informers.clone(), stop.clone());
-            parts.spawn(async move {
-                proxy.run(of, ending).await;
-                ("the service proxy", Ok(()))
-            });
+            spawn(&mut parts, "the service proxy", async move { proxy.run(of, ending).await });
         }
         let (needs, ending) = (options.firewall(), stop.clone());
-        parts.spawn(async move {
-            ending.run_until_cancelled(warn_of_firewalls(needs)).await;
-            ("the check of firewalls", Ok(()))
+        spawn(&mut parts, "the check of firewalls", async move {
+            ending.run_until_cancelled(warn_of_firewalls(needs)).await
         });
         let (name, of, ending) = (options.name.clone(), informers.clone(), stop.clone());
-        parts.spawn(async move {
-            network::load_balancer::run(name, of, health, ending).await;
-            ("load balancers", Ok(()))
+        spawn(&mut parts, "load balancers", async move {
+            network::load_balancer::run(name, of, health, ending).await
         });
         let (recorder, writer) =
             Recorder::new(Client::new(objects.clone()), "network-policies", &options.name);
@@ -213,17 +200,13 @@ impl Agent {
             ingress_proxy::remove(&options).await?;
         } else {
             let ending = stop.clone();
-            parts.spawn(async move {
-                server.run(ending).await;
-                ("ingress", Ok(()))
-            });
+            spawn(&mut parts, "ingress", async move { server.run(ending).await });
         }
         let enforces_policies = !options.disable.contains(&Component::NetworkPolicy);
         if enforces_policies {
             let (of, ending) = (informers.clone(), stop.clone());
-            parts.spawn(async move {
-                tokio::join!(writer.run(ending.clone()), enforcer.run(of, ending));
-                ("network policies", Ok(()))
+            spawn(&mut parts, "network policies", async move {
+                tokio::join!(writer.run(ending.clone()), enforcer.run(of, ending))
             });
         } else {
             warn!("network policies are disabled: this node does not enforce them");
@@ -232,13 +215,12 @@ impl Agent {
         if let Some(network) = pod_network {
             let (name, of, ending) = (options.name.clone(), informers.clone(), stop.clone());
             let (outages, client) = (outages.clone(), Client::new(objects.clone()));
-            parts.spawn(async move {
+            spawn(&mut parts, "routes", async move {
                 let published = Box::pin(peers::publish_key(&name, public_key.as_deref(), &client, &of));
                 let kept = async {
                     tokio::join!(peers::follow(&name, &network, &of), network.maintain(&outages), published)
                 };
                 ending.run_until_cancelled(kept).await;
-                ("routes", Ok(()))
             });
         }
 
@@ -274,11 +256,7 @@ impl Agent {
         let kept_logs = crate::kept_logs::KeptLogs::open(&options, &of)?;
         #[cfg(feature = "pod-logs")]
         if let Some(kept_logs) = kept_logs.clone() {
-            let ending = stop.clone();
-            parts.spawn(async move {
-                kept_logs.run(ending).await;
-                ("kept logs", Ok(()))
-            });
+            spawn(&mut parts, "kept logs", kept_logs.run(stop.clone()));
         }
         let agent = node_agent::AgentPlugin::new(Box::new(move || {
             let agent = node_agent::Agent::new(of.clone(), objects.clone(), runtime.clone())?;
@@ -298,16 +276,11 @@ impl Agent {
         }))?;
         let handle = agent.handle();
         let (port, ending) = (handle.server_port(), stop.clone());
-        parts.spawn(async move {
-            ending.run_until_cancelled(tunnels.run(port)).await;
-            ("the tunnels to the servers", Ok(()))
+        spawn(&mut parts, "the tunnels to the servers", async move {
+            ending.run_until_cancelled(tunnels.run(port)).await
         });
-        let running =
-            supervisor.plugin(agent).prepare(stop.clone()).map_err(|why| Error::Options(why.to_string()))?;
-        parts.spawn(async move {
-            running.await;
-            ("the node agent", Ok(()))
-        });
+        let running = supervisor.plugin(agent).prepare(stop.clone()).map_err(Error::options)?;
+        spawn(&mut parts, "the node agent", running);
         info!(node = options.name, address = %options.address, "node started");
         Ok(Self { parts, stop, handle, _lock: lock })
     }
@@ -337,6 +310,11 @@ impl Agent {
         }
         result
     }
+}
+
+/// Starts a part that cannot fail.
+fn spawn(parts: &mut Parts, name: &'static str, part: impl Future + Send + 'static) {
+    parts.spawn(part.map(move |_| (name, Ok(()))));
 }
 
 /// How often the machine's firewalls are looked at: Docker may start after us.
