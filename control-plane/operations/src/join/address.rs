@@ -33,7 +33,7 @@ pub fn detect(ipv6: bool) -> Option<IpAddr> {
 }
 
 /// The source address that the kernel chooses for a destination. Connecting a datagram socket sends nothing.
-pub(super) fn source_towards(destination: IpAddr) -> Option<IpAddr> {
+pub fn source_towards(destination: IpAddr) -> Option<IpAddr> {
     let any: IpAddr =
         if destination.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0)).ok()?;

@@ -6,7 +6,7 @@
 use std::{
     collections::BTreeMap,
     fs,
-    net::{IpAddr, Ipv4Addr, TcpListener, UdpSocket},
+    net::{IpAddr, Ipv4Addr, TcpListener},
     process::{Command, Stdio},
 };
 
@@ -29,9 +29,7 @@ const AGENT_PORT: u16 = 10250;
 
 /// Whether we may make namespaces and containers.
 pub fn is_root() -> bool {
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    status.lines().find_map(|line| line.strip_prefix("Uid:")).and_then(|ids| ids.split_whitespace().nth(1))
-        == Some("0")
+    rustix::process::geteuid().is_root()
 }
 
 /// What the machine offers a new cluster.
@@ -88,7 +86,7 @@ pub fn enter(node: &kontiki::agent::Options) -> Result<(), Error> {
 /// Every CIDR that has a route or an address on this machine, service CIDRs of other clusters included.
 fn routed() -> Vec<Ipv4Net> {
     let mut ranges = Vec::new();
-    let routes = output(&["ip", "-4", "route", "show", "table", "all"]).unwrap_or_default();
+    let routes = output(&["ip", "-4", "route", "show", "table", "all"], "").unwrap_or_default();
     let words = routes.lines().flat_map(|line| line.split_whitespace().take(2));
     for word in words {
         let range = word.parse::<Ipv4Net>().or_else(|_| word.parse::<Ipv4Addr>().map(Ipv4Net::from));
@@ -99,13 +97,8 @@ fn routed() -> Vec<Ipv4Net> {
 
 /// The address others would reach this machine by; loopback when it has no network.
 pub fn own_address() -> Ipv4Addr {
-    // Connecting a datagram socket sends nothing, but makes the kernel choose a source address.
-    let probe = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).and_then(|socket| {
-        socket.connect((Ipv4Addr::new(203, 0, 113, 1), 9))?;
-        socket.local_addr()
-    });
-    match probe.map(|address| address.ip()) {
-        Ok(IpAddr::V4(address)) if !address.is_unspecified() => address,
+    match operations::join::address::source_towards(Ipv4Addr::new(203, 0, 113, 1).into()) {
+        Some(IpAddr::V4(address)) if !address.is_unspecified() => address,
         _ => Ipv4Addr::LOCALHOST,
     }
 }
@@ -197,7 +190,7 @@ fn masquerade(table: &str, subnet: Ipv4Net) -> Result<(), Error> {
          table ip {table} {{\n\tchain postrouting {{\n\t\ttype nat hook postrouting priority srcnat;\n\
          \t\tip saddr {subnet} ip daddr != {subnet} masquerade\n\t}}\n}}\n"
     );
-    run_with_input(&["nft", "-f", "-"], &rules)
+    output(&["nft", "-f", "-"], &rules).map(drop)
 }
 
 /// Takes everything away that [`prepare`] made. That it is not there is success.
@@ -215,7 +208,7 @@ pub fn remove(segment: &Segment, agents: &[Agent]) -> Result<(), Error> {
     if exists(&segment.bridge) {
         run(&["ip", "link", "del", &segment.bridge])?;
     }
-    run_with_input(&["nft", "-f", "-"], &format!("add table ip {0}\ndelete table ip {0}\n", segment.bridge))
+    output(&["nft", "-f", "-"], &format!("add table ip {0}\ndelete table ip {0}\n", segment.bridge)).map(drop)
 }
 
 /// Not by `/sys/class/net`: that shows the network namespace of whoever mounted it, which need not be ours.
@@ -224,28 +217,16 @@ fn exists(link: &str) -> bool {
 }
 
 fn run(command: &[&str]) -> Result<(), Error> {
-    output(command).map(drop)
+    output(command, "").map(drop)
 }
 
-fn output(command: &[&str]) -> Result<String, Error> {
-    let failed = |why: String| Error::Command { command: command.join(" "), why };
-    let output = Command::new(command[0])
-        .args(&command[1..])
-        .stdin(Stdio::null())
-        .output()
-        .map_err(|why| failed(why.to_string()))?;
-    if output.status.success() {
-        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
-    }
-    Err(failed(String::from_utf8_lossy(&output.stderr).trim().to_owned()))
-}
-
-fn run_with_input(command: &[&str], input: &str) -> Result<(), Error> {
+fn output(command: &[&str], input: &str) -> Result<String, Error> {
     use std::io::Write as _;
     let failed = |why: String| Error::Command { command: command.join(" "), why };
     let mut child = Command::new(command[0])
         .args(&command[1..])
         .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
         .map_err(|why| failed(why.to_string()))?;
@@ -254,5 +235,6 @@ fn run_with_input(command: &[&str], input: &str) -> Result<(), Error> {
     if !output.status.success() {
         return Err(failed(String::from_utf8_lossy(&output.stderr).trim().to_owned()));
     }
-    written.map_err(|why| failed(why.to_string()))
+    written.map_err(|why| failed(why.to_string()))?;
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
