@@ -29,9 +29,9 @@ impl Down {
                 println!("{step}");
             }
         };
-        let down = program::block_on(local::down(&self.data_dir, self.delete_data, &say))??;
-        let data = if down.deleted { "deleted" } else { "kept" };
-        say(&format!("stopped {} processes; the data was {data}", down.ended));
+        let ended = program::block_on(local::down(&self.data_dir, self.delete_data, &say))??;
+        let data = if self.delete_data { "deleted" } else { "kept" };
+        say(&format!("stopped {ended} processes; the data was {data}"));
         Ok(())
     }
 }

@@ -6,35 +6,26 @@ use super::{Error, machine, plan, process, state::Layout};
 use async_recursion::async_recursion as boxed;
 use operations::files::failed;
 
-/// What became of the cluster.
-#[derive(Clone, Debug, Default)]
-pub struct Down {
-    /// Processes that were ended.
-    pub ended: usize,
-    /// Whether the directory was deleted.
-    pub deleted: bool,
-}
-
-/// Takes the cluster down. That parts of it, or all, do not run is no error.
+/// Takes the cluster down, and returns how many processes it stopped. That parts of it, or all, do not run is no error.
 #[boxed]
-pub async fn down(data_dir: &Path, delete: bool, progress: &(dyn Fn(&str) + Sync)) -> Result<Down, Error> {
+pub async fn down(data_dir: &Path, delete: bool, progress: &(dyn Fn(&str) + Sync)) -> Result<usize, Error> {
     let layout = Layout::new(data_dir);
     let cluster = layout.read()?;
-    let mut result = Down::default();
+    let mut ended = 0;
     let was_started = |agent: &plan::Agent| layout.agent(&agent.name).join("config.json").exists();
     if let Some(segment) = cluster.segment.as_ref().filter(|_| cluster.agents.iter().any(was_started)) {
         // What is left of a node is removed from within its namespace, which may be gone, as after a restart of the machine.
         machine::prepare(segment, &cluster)?;
     }
     if process::running(&layout.simulated()).is_some() {
-        result.ended += 1;
+        ended += 1;
         progress("stopping the simulated nodes");
     }
     process::stop(&layout.simulated()).await?;
     for planned in &cluster.agents {
         let dir = layout.agent(&planned.name);
         if process::running(&dir).is_some() {
-            result.ended += 1;
+            ended += 1;
         }
         process::stop(&dir).await?;
         clean_up(&dir, &planned.name, progress).await?;
@@ -42,7 +33,7 @@ pub async fn down(data_dir: &Path, delete: bool, progress: &(dyn Fn(&str) + Sync
     for server in &cluster.servers {
         let dir = layout.server(&server.name);
         if process::running(&dir).is_some() {
-            result.ended += 1;
+            ended += 1;
             progress(&format!("stopping {}", server.name));
         }
         process::stop(&dir).await?;
@@ -53,9 +44,8 @@ pub async fn down(data_dir: &Path, delete: bool, progress: &(dyn Fn(&str) + Sync
     if delete {
         let root = layout.root();
         std::fs::remove_dir_all(root).map_err(failed("delete", root))?;
-        result.deleted = true;
     }
-    Ok(result)
+    Ok(ended)
 }
 
 /// Removes what an agent left in the kernel. It runs in a process of its own, because it must enter the agent's network

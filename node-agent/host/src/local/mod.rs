@@ -36,7 +36,7 @@ mod down;
 mod ready;
 mod up;
 
-pub use down::{Down, down};
+pub use down::down;
 pub(crate) use up::renew_credentials;
 pub use up::{Request, Started, up};
 

@@ -69,18 +69,15 @@ pub struct Started {
     pub kubeconfig: PathBuf,
     /// What the cluster consists of.
     pub cluster: Cluster,
-    /// Whether it was made by this call.
-    pub created: bool,
 }
 
 /// Brings the cluster up and tells `progress` about each step.
 #[boxed]
 pub async fn up(request: Request, progress: &(dyn Fn(&str) + Sync)) -> Result<Started, Error> {
     let layout = Layout::new(&request.data_dir);
-    let created = !layout.exists();
-    let cluster = match created {
-        true => create(&layout, &request, progress)?,
-        false => reuse(&layout, &request, progress).await?,
+    let cluster = match layout.exists() {
+        true => reuse(&layout, &request, progress).await?,
+        false => create(&layout, &request, progress)?,
     };
     let pki = Pki::open(&layout.pki())?;
     let kubeconfig = write_kubeconfig(&layout, &request, &cluster, &pki)?;
@@ -120,7 +117,7 @@ pub async fn up(request: Request, progress: &(dyn Fn(&str) + Sync)) -> Result<St
         start_simulated(&layout, &cluster, &request.program, progress)?;
         wait_for_simulated(&layout, &cluster, &probe, progress).await?;
     }
-    Ok(Started { kubeconfig, cluster, created })
+    Ok(Started { kubeconfig, cluster })
 }
 
 fn create(layout: &Layout, request: &Request, progress: &dyn Fn(&str)) -> Result<Cluster, Error> {
