@@ -55,11 +55,7 @@ pub(crate) fn supervise(
     hosting: Hosting,
     stop: CancellationToken,
 ) -> Result<(BoxFuture<'static, ()>, Report), Error> {
-    let server = Caller {
-        user: "system:apiserver".to_owned(),
-        groups: vec!["system:masters".to_owned()],
-        ..Caller::default()
-    };
+    let server = operations::presence::ourselves();
     let own = api.clone();
     let pool = |plugin: &Arc<dyn Plugin>| pool_of(&unit(&**plugin));
     let pools = plugins.iter().map(|plugin| (plugin.name().to_owned(), pool(plugin))).collect();

@@ -184,7 +184,11 @@ pub fn published_lags(registry: &Registry, leader: &str) -> Option<BTreeMap<Stri
 
 /// Deletes the Lease of a server that leaves.
 pub(crate) async fn forget(registry: &Registry, name: &str) -> Result<(), Status> {
-    let target = Target::new(leases(), NAMESPACE, &lease_name(name));
+    delete_object(registry, Target::new(leases(), NAMESPACE, &lease_name(name))).await
+}
+
+/// Deletes an object if it exists.
+pub(crate) async fn delete_object(registry: &Registry, target: Target) -> Result<(), Status> {
     match registry.delete(&ourselves(), &target, Value::Null, &write_options()).await {
         Err(status) if !status.is(Reason::NotFound) => Err(status),
         Ok(_) | Err(_) => Ok(()),
@@ -211,7 +215,7 @@ fn lease_name(server: &str) -> String {
 }
 
 /// The server writes for itself, past authorization: it is the authority.
-pub(crate) fn ourselves() -> Caller {
+pub fn ourselves() -> Caller {
     Caller {
         user: "system:apiserver".to_owned(),
         groups: vec!["system:masters".to_owned()],

@@ -17,7 +17,7 @@ use operations::{
         restore::{self, Archive, Member},
     },
     files::failed,
-    join::address,
+    join::{address, server::PEER_PORT},
 };
 use serde_json::{Map, Value};
 
@@ -77,7 +77,6 @@ const CLUSTER_KEYS: [(&str, &str); 4] = [
 const CLUSTER_OPTIONS: [&str; 3] = ["domain", "apis", "clusterToken"];
 /// Where the options go that the old server did not have from keys.
 const OPTIONS_FILE: &str = "/etc/kontiki/server.json";
-const PEER_PORT: u16 = 2380;
 /// How long a server that still holds the virtual IP has to take a connection.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 

@@ -12,6 +12,7 @@ use client::{error::chain, typed};
 use futures::future::join_all;
 use http::{Method, Uri};
 use k8s_openapi::api::core::v1;
+use kontiki::store::clock::now_unix_ms;
 use operations::{
     backup,
     http::{Client, Error},
@@ -135,10 +136,6 @@ pub async fn of_server(data_dir: &Path, port: Option<u16>) -> Status {
 pub fn age(made: &backup::Made) -> String {
     let minutes = now_unix_ms().saturating_sub(made.unix_ms) / 60_000;
     format!("{}h{:02}m ago", minutes / 60, minutes % 60)
-}
-
-pub(crate) fn now_unix_ms() -> u64 {
-    u64::try_from(std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
 }
 
 #[boxed]

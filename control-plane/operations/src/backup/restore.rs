@@ -16,11 +16,10 @@ use std::{
     time::Duration,
 };
 
-use api::{GroupVersionResource, Reason, Status, objects::Target};
+use api::{GroupVersionResource, Status, objects::Target};
 use client::error::chain;
 use registry::Registry;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
-use serde_json::Value;
 use store::{
     backup::{
         Header,
@@ -36,7 +35,7 @@ use super::{Error, Key, Location, Manifest, Source, archive, fence};
 use crate::{
     files::{failed, make_dir, write_private},
     pki::Pki,
-    presence,
+    presence::{self, delete_object},
 };
 
 const STAGING: &str = "restoring";
@@ -279,14 +278,6 @@ pub async fn clean_up(data_dir: &Path, registry: &Registry) {
     };
     if let Err(why) = Box::pin(delete).await {
         warn!(%why, "cannot delete the objects of the old servers");
-    }
-}
-
-/// That it does not exist is success.
-async fn delete_object(registry: &Registry, target: Target) -> Result<(), Status> {
-    match registry.delete(&presence::ourselves(), &target, Value::Null, &presence::write_options()).await {
-        Err(status) if !status.is(Reason::NotFound) => Err(status),
-        Ok(_) | Err(_) => Ok(()),
     }
 }
 

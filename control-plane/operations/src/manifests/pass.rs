@@ -197,11 +197,7 @@ fn resolve<'a>(manifest: &'a Manifest, discovery: &Discovery) -> Result<Resolved
         manifest,
         target: Target::new(served.resource.clone(), namespace, name),
         key: Key(kind.group.clone(), kind.kind.clone(), namespace.to_owned(), name.to_owned()),
-        hash: Sha256::digest(object.to_string().as_bytes())
-            .iter()
-            .take(12)
-            .map(|byte| format!("{byte:02x}"))
-            .collect(),
+        hash: format!("{:x}", Sha256::digest(object.to_string().as_bytes()))[..24].to_owned(),
     })
 }
 

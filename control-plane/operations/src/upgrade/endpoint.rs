@@ -9,18 +9,13 @@
 //! A node is the machine that its certificate names. A member of `system:masters` is the server that it names with `server=`, or
 //! else the one that it asks.
 
-use std::{
-    collections::BTreeMap,
-    fs::File,
-    os::unix::fs::FileExt,
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, fs::File, os::unix::fs::FileExt, time::Duration};
 
 use api::{GroupVersionResource, Reason, Status, objects::Target};
 use apiserver::endpoint::{self, Query, Request};
 use async_trait::async_trait;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use registry::{Caller, PatchBody, Registry};
 use serde_json::json;
 use tokio::time::Instant;
@@ -100,8 +95,7 @@ impl Endpoint {
 
     async fn record(&self, upgrade: &Upgrade, machine: &Machine, query: &Query) -> Result<(), Status> {
         let report = accept(upgrade, machine, query)?;
-        let is_admitted =
-            self.reported.lock().unwrap_or_else(PoisonError::into_inner).admit(machine, Instant::now());
+        let is_admitted = self.reported.lock().admit(machine, Instant::now());
         if !is_admitted {
             return Err(Status::too_many_requests(format!("{machine} has just reported"), 1));
         }

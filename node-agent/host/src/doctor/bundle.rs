@@ -6,13 +6,13 @@
 use std::{fs, io, path::Path};
 
 use flate2::{Compression, write::GzEncoder};
-use kontiki::FileError;
+use kontiki::{FileError, store::clock::now_unix_ms};
 use operations::files::failed;
 use regex::Regex;
 use serde_json::Value;
 
 use super::{Report, Subject, network, probe};
-use crate::{config::Config, status::now_unix_ms};
+use crate::config::Config;
 
 /// The commands whose output is taken, by the name of the file.
 const COMMANDS: [(&str, &[&str]); 10] = [

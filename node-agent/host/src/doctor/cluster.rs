@@ -1,5 +1,6 @@
 //! The checks of the cluster, as this machine sees it.
 
+use kontiki::store::clock::now_unix_ms;
 use operations::{
     http::Error::Refused,
     rotation::{Key, Overview, Request},
@@ -98,7 +99,7 @@ pub(super) fn backups(subject: &Subject) -> Result<Verdict, Skip> {
     );
     let problem = match &backup.failure {
         Some(why) => Some(format!("Backups to {} fail ({why}), and {last}", backup.location)),
-        None => backup.is_overdue(status::now_unix_ms()).then(|| format!("A backup is overdue: {last}")),
+        None => backup.is_overdue(now_unix_ms()).then(|| format!("A backup is overdue: {last}")),
     };
     let schedule = if backup.interval_s == 0 { "; there is no schedule" } else { "" };
     Ok(Verdict::new(

@@ -9,7 +9,7 @@ use std::{
 
 use apiserver::pki::Validity;
 use client::error::chain;
-use kontiki::PodEncryption;
+use kontiki::{PodEncryption, store::clock::now_unix_ms};
 use operations::{files::failed, pki::Pki};
 use rustix::fs::{Mode, OFlags, statvfs};
 
@@ -18,7 +18,6 @@ use crate::{
     config::{self, Role},
     install,
     service::{UNIT, node_client},
-    status::now_unix_ms,
 };
 
 /// Twice the free space at which the store refuses writes.

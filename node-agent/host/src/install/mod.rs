@@ -321,12 +321,7 @@ fn is_same_file(a: &Path, b: &Path) -> bool {
 }
 
 /// Whatever the umask is.
-fn make_public_dir(dir: &Path) -> Result<(), Error> {
+fn make_public_dir(dir: &Path) -> Result<(), kontiki::FileError> {
     fs::create_dir_all(dir).map_err(failed("make directory", dir))?;
-    set_mode(dir, 0o755)
-}
-
-fn set_mode(path: &Path, mode: u32) -> Result<(), Error> {
-    Ok(fs::set_permissions(path, fs::Permissions::from_mode(mode))
-        .map_err(failed("change the mode of", path))?)
+    fs::set_permissions(dir, fs::Permissions::from_mode(0o755)).map_err(failed("change the mode of", dir))
 }

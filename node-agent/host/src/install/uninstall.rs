@@ -12,7 +12,7 @@ use async_recursion::async_recursion as boxed;
 use client::error::chain;
 use futures::future::join_all;
 use kontiki::agent;
-use operations::{files, join::server};
+use operations::{files, join::server, upgrade};
 
 use super::{Error, UNIT_DIR, kubeconfig, require_root, stop, systemctl};
 use crate::{
@@ -25,8 +25,6 @@ use crate::{
 pub const LEFT: &str = "left";
 /// In an agent's data directory: the local persistent volumes.
 const VOLUMES: &str = "agent/volumes";
-/// Where `kontiki upgrade` keeps binaries.
-const UPGRADE_DIR: &str = "/var/lib/kontiki-upgrade";
 /// Longest wait for this machine's server to list the members, and for a connection to another.
 const ASK_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -249,7 +247,7 @@ fn remove_files(config: &Config, unit: &Path, progress: &(dyn Fn(&str) + Sync)) 
     }
     kubeconfig::remove_links()?;
     let config_dir = Path::new(config::DIR);
-    for path in [unit, UPGRADE_DIR.as_ref(), RUN_DIR.as_ref(), config::KUBECONFIG.as_ref()] {
+    for path in [unit, upgrade::DIRECTORY.as_ref(), RUN_DIR.as_ref(), config::KUBECONFIG.as_ref()] {
         data_dir::remove(path)?;
     }
     // A symlink may lead into the operator's repository, where the file must stay.
