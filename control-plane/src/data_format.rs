@@ -53,7 +53,7 @@ pub(crate) fn claim_for_node(data_dir: &Path) -> Result<(), crate::agent::Error>
 
 #[cfg(test)]
 mod tests {
-    use std::{fs, time::Duration};
+    use std::fs;
 
     use api::{
         GroupVersionResource,
@@ -63,7 +63,7 @@ mod tests {
     use test_support::directory_state;
 
     use super::*;
-    use crate::{ControlPlane, Error, agent};
+    use crate::{ControlPlane, Error, agent, tests::until};
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_server_refuses_an_older_directory_and_leaves_it_untouched() {
@@ -108,7 +108,7 @@ mod tests {
         let options = store::Options::single(directory.path().join("store"));
         let seams = store::Seams { level: Some(previous), ..Default::default() };
         let member = store::Server::start_with(options, store::Listeners::default(), seams).await.unwrap();
-        wait_for(async || member.handle().level() == previous).await;
+        until(async || member.handle().level() == previous).await;
         member.stop().await.unwrap();
 
         let services = GroupVersionResource::new("apiregistration.k8s.io", "v1", "apiservices");
@@ -121,7 +121,7 @@ mod tests {
 
         let server =
             builder.configure(|options| options.upgrade_delay = Some("0s".into())).start().await.unwrap();
-        wait_for(async || server.objects().get(&new_service).await.is_ok()).await;
+        until(async || server.objects().get(&new_service).await.is_ok()).await;
         assert!(serves_new_kinds(&server).await);
         server.stop().await.unwrap();
     }
@@ -143,14 +143,5 @@ mod tests {
             .list(&Scope { resource, namespace: String::new() }, &ListOptions::default())
             .await
             .is_ok()
-    }
-
-    async fn wait_for(condition: impl AsyncFn() -> bool) {
-        let poll = async {
-            while !condition().await {
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            }
-        };
-        tokio::time::timeout(Duration::from_secs(60), poll).await.unwrap();
     }
 }

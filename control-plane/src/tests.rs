@@ -14,6 +14,27 @@ use crate::{Context, ControlPlane, Error, Plugin, PluginError, Rights, async_tra
 
 const PATIENCE: Duration = Duration::from_secs(90);
 
+/// Polls a condition, and fails the test if it does not hold in time.
+pub(crate) async fn until(condition: impl AsyncFn() -> bool) {
+    let waiting = async {
+        while !condition().await {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    timeout(PATIENCE, waiting).await.unwrap();
+}
+
+/// Starts a server on the directory of one that has just stopped. The database stays open until its last task has ended.
+#[cfg(feature = "rocksdb")]
+async fn restart(builder: crate::Builder) -> Result<ControlPlane, Error> {
+    loop {
+        match builder.clone().start().await {
+            Err(Error::Store(_)) => tokio::time::sleep(Duration::from_millis(20)).await,
+            started => return started,
+        }
+    }
+}
+
 fn crd() -> Value {
     let schema = json!({"openAPIV3Schema": {"type": "object"}});
     json!({
@@ -80,16 +101,7 @@ async fn a_restart_keeps_the_objects_of_a_crd() {
     let server = builder.clone().start().await.unwrap();
     create_backup(&server, "first").await;
     server.stop().await.unwrap();
-    // The database is closed when the last task that holds it has ended, a moment later.
-    let restart = async {
-        loop {
-            match builder.clone().start().await {
-                Err(Error::Store(_)) => tokio::time::sleep(Duration::from_millis(20)).await,
-                started => return started.unwrap(),
-            }
-        }
-    };
-    let server = timeout(PATIENCE, restart).await.unwrap();
+    let server = timeout(PATIENCE, Box::pin(restart(builder))).await.unwrap().unwrap();
     server.objects().get(&backup("first")).await.unwrap();
 }
 
@@ -102,15 +114,7 @@ async fn a_generic_control_plane_refuses_the_data_of_a_kubernetes_cluster() {
     let node = serde_json::from_value(json!({"metadata": {"name": "n"}})).unwrap();
     server.client().create::<k8s_openapi::api::core::v1::Node>(&node).await.unwrap();
     server.stop().await.unwrap();
-    let restart = async {
-        loop {
-            match builder.clone().generic().start().await {
-                Err(Error::Store(_)) => tokio::time::sleep(Duration::from_millis(20)).await,
-                started => return started.err(),
-            }
-        }
-    };
-    let refused = timeout(PATIENCE, restart).await.unwrap();
+    let refused = timeout(PATIENCE, Box::pin(restart(builder.generic()))).await.unwrap().err();
     assert!(matches!(refused, Some(Error::NotGeneric)), "{refused:?}");
 }
 
@@ -135,12 +139,7 @@ async fn a_generic_control_plane_has_no_pods_and_deletes_a_namespace_with_its_cu
     let body = json!({"apiVersion": "example.com/v1", "kind": "Backup", "metadata": {"name": "b"}});
     objects.create(&target, body.to_string().into(), &WriteOptions::default()).await.unwrap();
     client.delete::<Namespace>("", "team", &Default::default()).await.unwrap();
-    let gone = async {
-        while client.find::<Namespace>("", "team").await.unwrap().is_some() {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    timeout(PATIENCE, gone).await.unwrap();
+    until(async || client.find::<Namespace>("", "team").await.unwrap().is_none()).await;
     assert_eq!(objects.get(&target).await.unwrap_err().code, 404);
 }
 
@@ -154,12 +153,7 @@ async fn the_token_controller_has_the_rights_to_fill_a_secret() {
     client.create(&serde_json::from_value::<ServiceAccount>(account).unwrap()).await.unwrap();
     client.create(&serde_json::from_value::<Secret>(secret).unwrap()).await.unwrap();
     let has_token = |secret: Secret| secret.data.is_some_and(|data| data.contains_key("token"));
-    let filled = async {
-        while !has_token(client.get("default", "robot").await.unwrap()) {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    timeout(PATIENCE, filled).await.unwrap();
+    until(async || has_token(client.get("default", "robot").await.unwrap())).await;
 }
 
 #[tokio::test]

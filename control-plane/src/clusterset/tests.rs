@@ -1,7 +1,5 @@
 //! Clusters in memory that join a set over the network, leave it, and turn hostile.
 
-use std::time::Duration;
-
 use api::{
     GroupVersionResource, Status,
     objects::{ListOptions, Objects as _, PatchType, Scope, Target, WriteOptions},
@@ -19,9 +17,8 @@ use operations::join::{
 };
 use serde_json::{Value, json};
 
-use crate::{ControlPlane, Options};
+use crate::{ControlPlane, Options, tests::until};
 
-const PATIENCE: Duration = Duration::from_secs(90);
 const EXPORTS: &str = "multicluster.kontiki.io/v1alpha1/exportedservices";
 const NETWORKS: &str = "multicluster.kontiki.io/v1alpha1/clusternetworks";
 const WORKS: &str = "multicluster.kontiki.io/v1alpha1/works";
@@ -78,15 +75,6 @@ impl Cluster {
         config.token = Some(Bearer::fixed(token));
         Remote::from_config(&config).unwrap()
     }
-}
-
-async fn until(condition: impl AsyncFn() -> bool) {
-    let waiting = async {
-        while !condition().await {
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-    };
-    tokio::time::timeout(PATIENCE, waiting).await.unwrap();
 }
 
 /// `resource` is `GROUP/VERSION/PLURAL`, and `path` is `NAMESPACE/NAME/SUBRESOURCE`, whose end may be left out.

@@ -58,7 +58,7 @@ pub(crate) async fn prepare(
     Ok(node::prepare(&options, invitation, &|_| Ok(())).await?.unwrap().configure(&options))
 }
 
-fn remote(options: &NodeOptions) -> Arc<Remote> {
+pub(crate) fn remote(options: &NodeOptions) -> Arc<Remote> {
     Arc::new(Remote::connect(&options.servers, &options.tls().unwrap()).unwrap())
 }
 

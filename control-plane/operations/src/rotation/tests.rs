@@ -1,8 +1,8 @@
 //! Rotations on a real server on loopback, with a node whose upkeep runs but no agent.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
-use client::{Client, Informers, grpc::Remote};
+use client::{Client, Informers};
 use http::Method;
 use http_client::tls::Trust;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
@@ -15,7 +15,7 @@ use crate::{
     NodeOptions,
     join::{
         Admin, Invitation,
-        tests::prepare,
+        tests::{prepare, remote},
         tokens::{Role, Tokens},
         upkeep::Upkeep,
     },
@@ -70,10 +70,7 @@ async fn scenario() {
     })
     .await;
     assert!(is_let_in(&old_node, &server).await);
-    let (remote, stop) = (
-        Arc::new(Remote::connect(&options.servers, &options.tls().unwrap()).unwrap()),
-        CancellationToken::new(),
-    );
+    let (remote, stop) = (remote(&options), CancellationToken::new());
     let informers = Informers::new(remote.clone(), stop.clone());
     let upkeep = tokio::spawn(Box::pin(Upkeep::new(&options, remote).unwrap().run(informers, stop.clone())));
     rotate(&data, &server, Key::Ca, |now| now.phase.is_none()).await;
