@@ -180,6 +180,52 @@ async fn run(transaction: &str) -> Result<(), Error> {
     timeout(limits::LOAD_TIMEOUT, run).await.map_err(|_| Error::Hung(limits::LOAD_TIMEOUT))?
 }
 
+/// The text of a transaction whose statements all refer to one table.
+pub struct Transaction {
+    /// The family and the name.
+    table: String,
+    pub text: String,
+}
+
+impl Transaction {
+    pub fn new(family: &str, table: &str) -> Self {
+        Self { table: format!("{family} {table}"), text: String::new() }
+    }
+
+    /// Appends a statement. The table goes between `command`, such as `add set`, and `arguments`.
+    pub fn push(&mut self, command: &str, arguments: &str) {
+        self.text += &format!("{command} {} {arguments}\n", self.table);
+    }
+
+    /// Adds a base chain, or empties it if it exists.
+    pub fn reset_chain(&mut self, chain: &str, hook: &str) {
+        self.push("add chain", &format!("{chain} {{ type {hook}; policy accept; }}"));
+        self.push("flush chain", chain);
+    }
+
+    /// Appends a rule. Its first word is the name of the chain.
+    pub fn rule(&mut self, rule: &str) {
+        self.push("add rule", rule);
+    }
+
+    /// Adds or deletes elements of a set or map.
+    #[cfg(feature = "proxy")]
+    pub fn elements(&mut self, verb: &str, set: &str, elements: impl Iterator<Item = String>) {
+        /// Most elements in one statement: nft's parser is quadratic in very long lines.
+        const ELEMENTS_PER_STATEMENT: usize = 1000;
+        let elements: Vec<String> = elements.collect();
+        for part in elements.chunks(ELEMENTS_PER_STATEMENT) {
+            self.push(&format!("{verb} element"), &format!("{set} {{ {} }}", part.join(", ")));
+        }
+    }
+}
+
+/// Removes a table of the family `inet`, whether or not it exists.
+pub fn removal(table: &str) -> String {
+    // Adding first makes the deletion succeed when there is nothing to delete.
+    format!("add table inet {table}\ndelete table inet {table}\n")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -31,7 +31,7 @@ pub use probes::Probes;
 
 use crate::{
     limits,
-    nftables::Table,
+    nftables::{self, Table},
     pod::{
         Error, Result, links, routes, underlay,
         wireguard::{self, Device},
@@ -137,6 +137,6 @@ impl Tunnel {
         *self.rules.lock() = None;
         links::delete(self.device.clone()).await?;
         routes::refuse_clusters(closed.clone()).await?;
-        self.table.change(&nft::removal(&self.options.table)).await.map_err(Error::from)
+        self.table.change(&nftables::removal(&self.options.table)).await.map_err(Error::from)
     }
 }

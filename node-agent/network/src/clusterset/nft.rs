@@ -5,13 +5,7 @@ use std::fmt::Write as _;
 use client::remote_nodes::PORT;
 
 use super::{Options, Plan};
-use crate::Family;
-
-/// A transaction that leaves nothing of ours behind.
-pub fn removal(table: &str) -> String {
-    // Adding first makes the deletion succeed when there is nothing to delete.
-    format!("add table inet {table}\ndelete table inet {table}\n")
-}
+use crate::{Family, nftables::removal};
 
 /// The chains, in the order in which a packet meets them:
 ///

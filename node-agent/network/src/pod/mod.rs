@@ -46,7 +46,10 @@ pub use peers::{Encapsulation, Peer};
 pub use vxlan::PORT as VXLAN_PORT;
 pub use wireguard::{PORT as WIREGUARD_PORT, WireGuard};
 
-use crate::{Family, Outages, conntrack, limits, nftables::Table};
+use crate::{
+    Family, Outages, conntrack, limits,
+    nftables::{Table, removal},
+};
 use ipam::Ipam;
 
 /// How a pod is reached.
@@ -191,7 +194,7 @@ impl PodNetwork {
         let mut text = String::new();
         if !cidrs.is_empty() {
             if let Some(peers) = &peers {
-                text += &(nft::removal(options) + &nft::tunnel_rules(options, peers));
+                text += &(removal(&options.table()) + &nft::tunnel_rules(options, peers));
             }
             text += &nft::masquerade_rules(options, &cidrs, peers.as_deref().unwrap_or_default());
             // With a CNI plugin, answers to the proxy's address might not find this node.
@@ -394,7 +397,7 @@ impl PodNetwork {
         let nobody = Peer { addresses: Vec::new(), pod_cidrs: Vec::new(), public_key: None };
         routes::set(nobody, Vec::new(), Encapsulation::Never).await?;
         routes::refuse_unused(Vec::new(), self.options.interface_group()).await?;
-        self.table.change(&nft::removal(&self.options)).await?;
+        self.table.change(&removal(&self.options.table())).await?;
         Ok(())
     }
 

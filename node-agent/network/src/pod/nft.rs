@@ -1,7 +1,6 @@
 //! Source checks, masquerading, host ports and the rules around tunnels, as transactions for one nftables table. Each of them may
 //! be repeated.
 
-use std::fmt::Write;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
@@ -11,7 +10,7 @@ use super::links::HOST_END_PREFIX;
 use super::options::Options;
 use super::peers::Peer;
 use super::{vxlan, wireguard};
-use crate::{Family, IngressProxy};
+use crate::{Family, IngressProxy, nftables::Transaction};
 
 /// Bytes of a pod id that name its chain: nftables allows 127 in all.
 const CHAIN_ID_BYTES: usize = 40;
@@ -19,31 +18,24 @@ const CHAIN_ID_BYTES: usize = 40;
 /// A pod sends only with its own addresses, and nobody else sends with them. This comes before connection tracking, which a
 /// forged packet must not touch either.
 pub fn source_rules(options: &Options, cidrs: &[IpNet]) -> String {
-    let (table, group) = (options.table(), options.interface_group());
-    let mut text = format!(
-        "add table inet {table}\n\
-         add chain inet {table} sources {{ type filter hook prerouting priority raw; policy accept; }}\n\
-         flush chain inet {table} sources\n\
-         add rule inet {table} sources iifgroup {group} fib saddr . iif oif missing drop\n\
-         add rule inet {table} sources iifgroup {group} icmpv6 type {{ nd-router-advert, nd-redirect }} drop\n"
-    );
+    let group = options.interface_group();
+    let mut nft = begin(options);
+    nft.reset_chain("sources", "filter hook prerouting priority raw");
+    nft.rule(&format!("sources iifgroup {group} fib saddr . iif oif missing drop"));
+    nft.rule(&format!("sources iifgroup {group} icmpv6 type {{ nd-router-advert, nd-redirect }} drop"));
     for cidr in cidrs {
         let of_pod = format!("{} saddr {}", Family::of(cidr.addr()).nft(), cidr.trunc());
         // The pods of a CNI plugin have other interfaces, and are left to it.
         let rule = format!("iifgroup != {group} {of_pod} fib saddr oifname \"{HOST_END_PREFIX}*\" drop");
-        line(&mut text, format_args!("add rule inet {table} sources {rule}"));
+        nft.rule(&format!("sources {rule}"));
     }
-    text
+    nft.text
 }
 
 /// What leaves the cluster gets the address of the node.
 pub fn masquerade_rules(options: &Options, cidrs: &[IpNet], peers: &[Peer]) -> String {
-    let table = options.table();
-    let mut text = format!(
-        "add table inet {table}\n\
-         add chain inet {table} postrouting {{ type nat hook postrouting priority srcnat; policy accept; }}\n\
-         flush chain inet {table} postrouting\n"
-    );
+    let mut nft = begin(options);
+    nft.reset_chain("postrouting", "nat hook postrouting priority srcnat");
     for cidr in cidrs {
         let family = Family::of(cidr.addr()).nft();
         let inside =
@@ -55,31 +47,18 @@ pub fn masquerade_rules(options: &Options, cidrs: &[IpNet], peers: &[Peer]) -> S
         let multicast = if cidr.addr().is_ipv4() { "224.0.0.0/4" } else { "ff00::/8" };
         // Overlapping ranges are an error in a set, so each range is a rule of its own.
         for range in inside.iter().map(String::as_str).chain([multicast]) {
-            line(
-                &mut text,
-                format_args!(
-                    "add rule inet {table} postrouting {family} saddr {} {family} daddr {range} return",
-                    cidr.trunc()
-                ),
-            );
+            nft.rule(&format!("postrouting {family} saddr {} {family} daddr {range} return", cidr.trunc()));
         }
-        line(
-            &mut text,
-            format_args!("add rule inet {table} postrouting {family} saddr {} masquerade", cidr.trunc()),
-        );
+        nft.rule(&format!("postrouting {family} saddr {} masquerade", cidr.trunc()));
     }
-    text
+    nft.text
 }
 
 /// Gives the ingress proxy its address in each of `cidrs`. This comes before the masquerading of tunnels.
 pub fn ingress_proxy_rules(options: &Options, cidrs: &[IpNet]) -> String {
     let Some(IngressProxy { user, priority }) = options.ingress_proxy else { return String::new() };
-    let table = options.table();
-    let mut text = format!(
-        "add table inet {table}\n\
-         add chain inet {table} ingress-proxy {{ type nat hook postrouting priority srcnat - 1; policy accept; }}\n\
-         flush chain inet {table} ingress-proxy\n"
-    );
+    let mut nft = begin(options);
+    nft.reset_chain("ingress-proxy", "nat hook postrouting priority srcnat - 1");
     for cidr in cidrs {
         let (family, address) = (Family::of(cidr.addr()), IngressProxy::address(cidr));
         let inside = [cidr].into_iter().chain(&options.no_masquerade);
@@ -88,22 +67,23 @@ pub fn ingress_proxy_rules(options: &Options, cidrs: &[IpNet]) -> String {
             let rule = format!(
                 "meta skuid {user} meta priority 0:{priority:x} {ip} daddr {range} snat {ip} to {address}"
             );
-            line(&mut text, format_args!("add rule inet {table} ingress-proxy {rule}"));
+            nft.rule(&format!("ingress-proxy {rule}"));
         }
     }
-    text
+    nft.text
 }
 
-fn line(text: &mut String, arguments: std::fmt::Arguments<'_>) {
-    // Writing to a string cannot fail.
-    let _ = text.write_fmt(arguments);
-    text.push('\n');
+/// A transaction that adds the table if it does not exist.
+fn begin(options: &Options) -> Transaction {
+    let mut nft = Transaction::new("inet", &options.table());
+    nft.text = format!("add table inet {}\n", options.table());
+    nft
 }
 
 /// A wrapped packet may claim to come from any pod, so only nodes may send one. A pod's own packets leave with the
 /// address of its node, and so do those that a service leads elsewhere: both are stopped before they leave.
 pub fn tunnel_rules(options: &Options, peers: &[Peer]) -> String {
-    let (table, group) = (options.table(), options.interface_group());
+    let group = options.interface_group();
     // The identifier follows the 64 bits of the UDP header and 32 bits of flags.
     let wrapped = format!("udp dport {} @th,96,24 {}", vxlan::PORT, vxlan::VNI);
     let devices = format!(
@@ -112,29 +92,22 @@ pub fn tunnel_rules(options: &Options, peers: &[Peer]) -> String {
         vxlan::device(Family::V6),
         wireguard::device_name(wireguard::DEVICE)
     );
-    let mut text = format!("add table inet {table}\n");
+    let mut nft = begin(options);
     for (chain, hook) in [
         ("tunnel-input", "filter hook input priority filter"),
         ("tunnel-forward", "filter hook forward priority filter"),
         ("tunnel-source", "nat hook postrouting priority srcnat"),
     ] {
-        line(&mut text, format_args!("add chain inet {table} {chain} {{ type {hook}; policy accept; }}"));
-        line(&mut text, format_args!("flush chain inet {table} {chain}"));
+        nft.reset_chain(chain, hook);
     }
     for family in [Family::V4, Family::V6] {
         let (ip, address) = (family.nft(), family.nft_address());
-        line(&mut text, format_args!("add set inet {table} nodes-{ip} {{ type {address}; }}"));
-        line(&mut text, format_args!("flush set inet {table} nodes-{ip}"));
-        line(
-            &mut text,
-            format_args!("add rule inet {table} tunnel-input {wrapped} {ip} saddr != @nodes-{ip} drop"),
-        );
+        nft.push("add set", &format!("nodes-{ip} {{ type {address}; }}"));
+        nft.push("flush set", &format!("nodes-{ip}"));
+        nft.rule(&format!("tunnel-input {wrapped} {ip} saddr != @nodes-{ip} drop"));
     }
     for node in peers.iter().flat_map(|peer| &peer.addresses) {
-        line(
-            &mut text,
-            format_args!("add element inet {table} nodes-{} {{ {node} }}", Family::of(*node).nft()),
-        );
+        nft.push("add element", &format!("nodes-{} {{ {node} }}", Family::of(*node).nft()));
     }
     for rule in [
         format!("tunnel-input {wrapped} iifgroup {group} drop"),
@@ -145,56 +118,33 @@ pub fn tunnel_rules(options: &Options, peers: &[Peer]) -> String {
         // Answers to the node's own address would not come back through the tunnel.
         format!("tunnel-source oifname {devices} fib saddr type local masquerade"),
     ] {
-        line(&mut text, format_args!("add rule inet {table} {rule}"));
+        nft.rule(&rule);
     }
-    text
+    nft.text
 }
 
 /// With WireGuard, nothing leaves for another node's pods in the clear, and nothing that claims to come from them is taken so.
 pub fn wireguard_rules(options: &Options) -> String {
     let Some(settings) = &options.wireguard else { return String::new() };
-    let (table, group, device) =
-        (options.table(), options.interface_group(), wireguard::device_name(wireguard::DEVICE));
-    let mut text = format!("add table inet {table}\n");
+    let (group, device) = (options.interface_group(), wireguard::device_name(wireguard::DEVICE));
+    let mut nft = begin(options);
     for (chain, hook, address, interface) in [
         ("wireguard-in", "prerouting priority raw", "saddr", "iif"),
         ("wireguard-out", "postrouting priority filter", "daddr", "oif"),
     ] {
-        line(
-            &mut text,
-            format_args!("add chain inet {table} {chain} {{ type filter hook {hook}; policy accept; }}"),
-        );
-        line(&mut text, format_args!("flush chain inet {table} {chain}"));
+        nft.reset_chain(chain, &format!("filter hook {hook}"));
         let elsewhere = format!("{interface}group != {group} {interface}name != {{ \"lo\", \"{device}\" }}");
         for cidr in &settings.cluster_cidrs {
             let (ip, cidr) = (Family::of(cidr.addr()).nft(), cidr.trunc());
-            line(
-                &mut text,
-                format_args!("add rule inet {table} {chain} {ip} {address} {cidr} {elsewhere} counter drop"),
-            );
+            nft.rule(&format!("{chain} {ip} {address} {cidr} {elsewhere} counter drop"));
         }
     }
     // What is not tracked is not translated, so no host port or Service can take WireGuard's packets.
     let port = wireguard::PORT;
-    line(
-        &mut text,
-        format_args!("add rule inet {table} wireguard-in udp dport {port} fib daddr type local notrack"),
-    );
-    line(
-        &mut text,
-        format_args!(
-            "add chain inet {table} wireguard-own {{ type filter hook output priority raw; policy accept; }}"
-        ),
-    );
-    line(&mut text, format_args!("flush chain inet {table} wireguard-own"));
-    line(&mut text, format_args!("add rule inet {table} wireguard-own udp sport {port} notrack"));
-    text
-}
-
-/// Removes the table.
-pub fn removal(options: &Options) -> String {
-    let table = options.table();
-    format!("add table inet {table}\ndelete table inet {table}\n")
+    nft.rule(&format!("wireguard-in udp dport {port} fib daddr type local notrack"));
+    nft.reset_chain("wireguard-own", "filter hook output priority raw");
+    nft.rule(&format!("wireguard-own udp sport {port} notrack"));
+    nft.text
 }
 
 fn chain(id: &str) -> String {
@@ -204,25 +154,19 @@ fn chain(id: &str) -> String {
 
 /// Leads ports of the host to a pod: for packets that arrive, and for those of the host itself.
 pub fn port_rules(options: &Options, id: &str, addresses: &[IpAddr], mappings: &[PortMapping]) -> String {
-    let (table, chain) = (options.table(), chain(id));
-    let mut text = format!("add table inet {table}\n");
+    let chain = chain(id);
+    let mut nft = begin(options);
     for (suffix, hook) in [("in", "prerouting"), ("out", "output")] {
-        line(
-            &mut text,
-            format_args!(
-                "add chain inet {table} {chain}-{suffix} {{ type nat hook {hook} priority -100; policy accept; }}"
-            ),
-        );
-        line(&mut text, format_args!("flush chain inet {table} {chain}-{suffix}"));
+        nft.reset_chain(&format!("{chain}-{suffix}"), &format!("nat hook {hook} priority -100"));
         for mapping in mappings {
             for address in addresses {
                 if let Some(rule) = port_rule(mapping, *address) {
-                    line(&mut text, format_args!("add rule inet {table} {chain}-{suffix} {rule}"));
+                    nft.rule(&format!("{chain}-{suffix} {rule}"));
                 }
             }
         }
     }
-    text
+    nft.text
 }
 
 fn port_rule(mapping: &PortMapping, address: IpAddr) -> Option<String> {

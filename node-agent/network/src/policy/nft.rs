@@ -2,7 +2,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fmt::Write as _,
     net::IpAddr,
 };
 
@@ -10,13 +9,8 @@ use super::{
     Options,
     rules::{Chain, Direction, Element, Family, Kind, Ports, Rule, RuleSet, Set},
 };
-use crate::proxy::nft::ELEMENTS_PER_STATEMENT;
-
-/// A transaction that leaves nothing of ours behind.
-pub fn removal(table: &str) -> String {
-    // Adding first makes the deletion succeed when there is nothing to delete.
-    format!("add table inet {table}\ndelete table inet {table}\n")
-}
+use crate::nftables::Transaction;
+pub use crate::nftables::removal;
 
 /// A transaction that makes the kernel hold `after`; empty when it does. It holds `before`, or nobody knows what.
 pub fn transaction(options: &Options, before: Option<&RuleSet>, after: &RuleSet) -> String {
@@ -97,26 +91,26 @@ fn skeleton(
 
 /// What is named comes before who names it, and goes after it.
 fn difference(table: &str, before: &RuleSet, after: &RuleSet) -> String {
-    let mut writer = Writer { text: String::new(), table };
+    let mut writer = Transaction::new("inet", table);
     let nothing = BTreeSet::new();
     for (name, set) in &after.sets {
         let known = before.sets.get(name);
         if known.is_none() {
-            writer.line(format_args!("add set inet {table} {name} {{ {} }}", set_type(set)));
+            writer.push("add set", &format!("{name} {{ {} }}", set_type(set)));
         }
         let known = known.map_or(&nothing, |set| &set.elements);
         writer.elements("delete", name, known.difference(&set.elements).map(element));
         writer.elements("add", name, set.elements.difference(known).map(element));
     }
     for (name, chain) in after.chains.iter().filter(|(name, _)| !before.chains.contains_key(*name)) {
-        writer.line(format_args!("add chain inet {table} {name}"));
+        writer.push("add chain", name);
         for rule in &chain.rules {
-            writer.line(format_args!("add rule inet {table} {name} {}", rule_text(rule, chain, &after.sets)));
+            writer.rule(&format!("{name} {}", rule_text(rule, chain, &after.sets)));
         }
-        writer.line(format_args!("add rule inet {table} {name} drop"));
+        writer.rule(&format!("{name} drop"));
     }
-    writer.isolated("delete", &before.isolated, &after.isolated);
-    writer.isolated("add", &after.isolated, &before.isolated);
+    isolated(&mut writer, "delete", &before.isolated, &after.isolated);
+    isolated(&mut writer, "add", &after.isolated, &before.isolated);
     for (verb, of, against) in [("delete", before, after), ("add", after, before)] {
         let changed = of.proxy_ports.difference(&against.proxy_ports);
         writer.elements(
@@ -125,68 +119,48 @@ fn difference(table: &str, before: &RuleSet, after: &RuleSet) -> String {
             changed.map(|(protocol, port)| format!("{} . {port}", protocol.name())),
         );
     }
-    writer.pods("delete", &before.pods, &after.pods);
-    writer.pods("add", &after.pods, &before.pods);
+    pods(&mut writer, "delete", &before.pods, &after.pods);
+    pods(&mut writer, "add", &after.pods, &before.pods);
     for name in before.chains.keys().filter(|name| !after.chains.contains_key(*name)) {
-        writer.line(format_args!("flush chain inet {table} {name}"));
-        writer.line(format_args!("delete chain inet {table} {name}"));
+        writer.push("flush chain", name);
+        writer.push("delete chain", name);
     }
     for name in before.sets.keys().filter(|name| !after.sets.contains_key(*name)) {
-        writer.line(format_args!("delete set inet {table} {name}"));
+        writer.push("delete set", name);
     }
     writer.text
 }
 
-struct Writer<'a> {
-    text: String,
-    table: &'a str,
+/// Addresses whose chain in `of` is another than in `against`.
+fn isolated(
+    writer: &mut Transaction,
+    verb: &str,
+    of: &BTreeMap<(Direction, IpAddr), String>,
+    against: &BTreeMap<(Direction, IpAddr), String>,
+) {
+    for (direction, way) in [(Direction::Egress, "egress"), (Direction::Ingress, "ingress")] {
+        for (family, suffix) in FAMILIES {
+            let changed = of.iter().filter(|((to, address), chain)| {
+                *to == direction
+                    && Family::of(*address) == family
+                    && against.get(&(direction, *address)) != Some(*chain)
+            });
+            let shown = changed.map(|((_, address), chain)| format!("{address} : jump {chain}"));
+            writer.elements(verb, &format!("{way}-{suffix}"), shown);
+        }
+    }
 }
 
-impl Writer<'_> {
-    fn line(&mut self, line: std::fmt::Arguments<'_>) {
-        // Writing to a string cannot fail.
-        let _ = writeln!(self.text, "{line}");
-    }
-
-    fn elements(&mut self, verb: &str, set: &str, elements: impl Iterator<Item = String>) {
-        let table = self.table;
-        let elements: Vec<String> = elements.collect();
-        for part in elements.chunks(ELEMENTS_PER_STATEMENT) {
-            self.line(format_args!("{verb} element inet {table} {set} {{ {} }}", part.join(", ")));
-        }
-    }
-
-    /// Addresses whose chain in `of` is another than in `against`.
-    fn isolated(
-        &mut self,
-        verb: &str,
-        of: &BTreeMap<(Direction, IpAddr), String>,
-        against: &BTreeMap<(Direction, IpAddr), String>,
-    ) {
-        for (direction, way) in [(Direction::Egress, "egress"), (Direction::Ingress, "ingress")] {
-            for (family, suffix) in FAMILIES {
-                let changed = of.iter().filter(|((to, address), chain)| {
-                    *to == direction
-                        && Family::of(*address) == family
-                        && against.get(&(direction, *address)) != Some(*chain)
-                });
-                let shown = changed.map(|((_, address), chain)| format!("{address} : jump {chain}"));
-                self.elements(verb, &format!("{way}-{suffix}"), shown);
-            }
-        }
-    }
-
-    /// Addresses that are in `of` alone. A pod that reaches itself is never judged.
-    fn pods(&mut self, verb: &str, of: &BTreeSet<IpAddr>, against: &BTreeSet<IpAddr>) {
-        for (family, suffix) in FAMILIES {
-            let changed = of.difference(against).filter(|address| Family::of(**address) == family);
-            self.elements(verb, &format!("pods-{suffix}"), changed.clone().map(IpAddr::to_string));
-            self.elements(
-                verb,
-                &format!("itself-{suffix}"),
-                changed.map(|address| format!("{address} . {address}")),
-            );
-        }
+/// Addresses that are in `of` alone. A pod that reaches itself is never judged.
+fn pods(writer: &mut Transaction, verb: &str, of: &BTreeSet<IpAddr>, against: &BTreeSet<IpAddr>) {
+    for (family, suffix) in FAMILIES {
+        let changed = of.difference(against).filter(|address| Family::of(**address) == family);
+        writer.elements(verb, &format!("pods-{suffix}"), changed.clone().map(IpAddr::to_string));
+        writer.elements(
+            verb,
+            &format!("itself-{suffix}"),
+            changed.map(|address| format!("{address} . {address}")),
+        );
     }
 }
 

@@ -19,7 +19,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fmt::Write as _,
     net::{IpAddr, SocketAddr},
 };
 
@@ -27,6 +26,7 @@ use super::{
     Options,
     plan::{Back, Front, NodeFront},
 };
+use crate::nftables::Transaction;
 
 /// Where connections to a port of a service arrive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -87,7 +87,7 @@ pub(super) fn sets(chains: &BTreeMap<Entry, Affinity>) -> BTreeSet<String> {
 
 /// Writes what turns the chains and sets of `before` into those of `after`. No map may lead to a chain that goes.
 pub(super) fn difference(
-    text: &mut String,
+    writer: &mut Transaction,
     options: &Options,
     before: &BTreeMap<Entry, Affinity>,
     after: &BTreeMap<Entry, Affinity>,
@@ -96,24 +96,24 @@ pub(super) fn difference(
     if before == after {
         return;
     }
-    let table = format!("{} {}", options.family().nft(), options.table);
     let (old_sets, new_sets) = (sets(before), sets(after));
     for set in new_sets.difference(&old_sets) {
         let address = options.family().nft_address();
-        let _ = writeln!(text, "add set {table} {set} {{ type {address}; flags dynamic,timeout; }}");
+        writer.push("add set", &format!("{set} {{ type {address}; flags dynamic,timeout; }}"));
     }
     for (entry, affinity) in after.iter().filter(|(entry, affinity)| before.get(*entry) != Some(*affinity)) {
         let (verb, chain) = (if before.contains_key(entry) { "flush" } else { "add" }, entry.chain());
-        let _ = writeln!(text, "{verb} chain {table} {chain}");
+        writer.push(&format!("{verb} chain"), &chain);
         for rule in rules(*entry, affinity) {
-            let _ = writeln!(text, "add rule {table} {chain} {rule}");
+            writer.rule(&format!("{chain} {rule}"));
         }
     }
     for entry in before.keys().filter(|entry| !after.contains_key(*entry)) {
-        let _ = writeln!(text, "flush chain {table} {0}\ndelete chain {table} {0}", entry.chain());
+        writer.push("flush chain", &entry.chain());
+        writer.push("delete chain", &entry.chain());
     }
     for set in old_sets.difference(&new_sets) {
-        let _ = writeln!(text, "delete set {table} {set}");
+        writer.push("delete set", set);
     }
 }
 

@@ -11,7 +11,10 @@ use super::{
     plan::{Back, Desired, Front, NodeFront, Pick},
 };
 pub use crate::nftables::Error;
-use crate::{Family, nftables::Table};
+use crate::{
+    Family,
+    nftables::{Table, Transaction},
+};
 
 #[async_trait]
 impl Loader for Table {
@@ -206,68 +209,53 @@ pub fn difference(options: &Options, before: &Desired, after: &Desired) -> Optio
 
 /// The same for whoever knows that there are enough chains.
 pub(super) fn elements(options: &Options, before: &Desired, after: &Desired) -> String {
-    let mut text = String::new();
-    let mut writer = Writer { text: &mut text, family: options.family().nft(), table: &options.table };
+    let mut writer = Transaction::new(options.family().nft(), &options.table);
     // Old elements go before new ones come: a key can be added only when it is free. Maps that decide go last
     // when adding and first when removing, so that no decision points at an endpoint that is not there.
-    writer.elements("delete", "services", changed(&before.services, &after.services), service);
-    writer.elements("delete", "node-ports", changed(&before.node_ports, &after.node_ports), node_port);
-    writer.elements("delete", "endpoints", changed(&before.endpoints, &after.endpoints), endpoint);
-    writer.elements(
-        "delete",
-        "node-endpoints",
-        changed(&before.node_endpoints, &after.node_endpoints),
-        node_endpoint,
-    );
-    writer.elements("delete", "hairpin", before.hairpin.difference(&after.hairpin), hairpin);
-    writer.elements("delete", "keep-source", before.keep_source.difference(&after.keep_source), dead);
-    writer.elements(
-        "delete",
-        "dead-node-ports",
-        before.dead_node_ports.difference(&after.dead_node_ports),
-        dead,
-    );
+    verdicts(&mut writer, "delete", before, after);
+    targets(&mut writer, "delete", before, after);
     let fronts = [
         ("keep-source-of", &before.keep_source_of, &after.keep_source_of),
         ("guarded", &before.guarded, &after.guarded),
         ("pool-ports", &before.pool_ports, &after.pool_ports),
     ];
     for (set, before, after) in fronts {
-        writer.elements("delete", set, before.difference(after), front);
-        writer.elements("add", set, after.difference(before), front);
+        writer.elements("delete", set, before.difference(after).map(front));
+        writer.elements("add", set, after.difference(before).map(front));
     }
     let (pooled_before, pooled) = (&before.pool_addresses, &after.pool_addresses);
-    writer.elements("delete", "pool-addresses", pooled_before.difference(pooled), IpAddr::to_string);
-    writer.elements("add", "pool-addresses", pooled.difference(pooled_before), IpAddr::to_string);
-    writer.elements("delete", "sources", before.sources.difference(&after.sources), source);
-    writer.elements("add", "sources", after.sources.difference(&before.sources), source);
-    writer.elements("add", "endpoints", changed(&after.endpoints, &before.endpoints), endpoint);
-    writer.elements(
-        "add",
-        "node-endpoints",
-        changed(&after.node_endpoints, &before.node_endpoints),
-        node_endpoint,
-    );
-    writer.elements("add", "hairpin", after.hairpin.difference(&before.hairpin), hairpin);
-    writer.elements("add", "keep-source", after.keep_source.difference(&before.keep_source), dead);
-    writer.elements(
-        "add",
-        "dead-node-ports",
-        after.dead_node_ports.difference(&before.dead_node_ports),
-        dead,
-    );
+    writer.elements("delete", "pool-addresses", pooled_before.difference(pooled).map(IpAddr::to_string));
+    writer.elements("add", "pool-addresses", pooled.difference(pooled_before).map(IpAddr::to_string));
+    writer.elements("delete", "sources", before.sources.difference(&after.sources).map(source));
+    writer.elements("add", "sources", after.sources.difference(&before.sources).map(source));
+    targets(&mut writer, "add", after, before);
     let rules = |entry: Entry, affinity: &Affinity| affinity_rules(options, entry, affinity);
-    affinity::difference(writer.text, options, &before.affinity, &after.affinity, rules);
-    writer.elements("add", "services", changed(&after.services, &before.services), service);
-    writer.elements("add", "node-ports", changed(&after.node_ports, &before.node_ports), node_port);
+    affinity::difference(&mut writer, options, &before.affinity, &after.affinity, rules);
+    verdicts(&mut writer, "add", after, before);
     if before.added_cidrs != after.added_cidrs {
-        let chain = format!("{} {} refuse", options.family().nft(), options.table);
-        let _ = writeln!(text, "flush chain {chain}");
+        writer.push("flush chain", "refuse");
         for range in [&options.service_cidr].into_iter().chain(&after.added_cidrs) {
-            let _ = writeln!(text, "add rule {chain} {}", refusal(options.family(), *range));
+            writer.rule(&format!("refuse {}", refusal(options.family(), *range)));
         }
     }
-    text
+    writer.text
+}
+
+/// Adds or deletes the elements of the verdict maps that `of` has and `against` lacks.
+fn verdicts(writer: &mut Transaction, verb: &str, of: &Desired, against: &Desired) {
+    writer.elements(verb, "services", changed(&of.services, &against.services).map(service));
+    writer.elements(verb, "node-ports", changed(&of.node_ports, &against.node_ports).map(node_port));
+}
+
+/// The same for the endpoints and the sets that depend on them.
+fn targets(writer: &mut Transaction, verb: &str, of: &Desired, against: &Desired) {
+    writer.elements(verb, "endpoints", changed(&of.endpoints, &against.endpoints).map(endpoint));
+    let node_endpoints = changed(&of.node_endpoints, &against.node_endpoints);
+    writer.elements(verb, "node-endpoints", node_endpoints.map(node_endpoint));
+    writer.elements(verb, "hairpin", of.hairpin.difference(&against.hairpin).map(hairpin));
+    writer.elements(verb, "keep-source", of.keep_source.difference(&against.keep_source).map(dead));
+    let dead_ports = of.dead_node_ports.difference(&against.dead_node_ports);
+    writer.elements(verb, "dead-node-ports", dead_ports.map(dead));
 }
 
 /// Entries of one map that the other lacks or holds with another value.
@@ -324,34 +312,4 @@ fn hairpin(address: &IpAddr) -> String {
 
 fn dead((protocol, port): &NodeFront) -> String {
     format!("{} . {port}", protocol.name())
-}
-
-/// Most elements in one statement: nft's parser is quadratic in very long lines.
-pub(crate) const ELEMENTS_PER_STATEMENT: usize = 1000;
-
-struct Writer<'a> {
-    text: &'a mut String,
-    family: &'a str,
-    table: &'a str,
-}
-
-impl Writer<'_> {
-    fn elements<T>(
-        &mut self,
-        verb: &str,
-        set: &str,
-        items: impl Iterator<Item = T>,
-        shown: impl Fn(T) -> String,
-    ) {
-        let items: Vec<String> = items.map(shown).collect();
-        for part in items.chunks(ELEMENTS_PER_STATEMENT) {
-            let _ = writeln!(
-                self.text,
-                "{verb} element {} {} {set} {{ {} }}",
-                self.family,
-                self.table,
-                part.join(", ")
-            );
-        }
-    }
 }
