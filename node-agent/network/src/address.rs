@@ -32,37 +32,24 @@ const LOOPBACK: u32 = 1;
 /// Makes the node answer on `address`, in the network namespace of the calling process. Idempotent.
 #[boxed]
 pub async fn add(address: IpAddr) -> Result<(), Error> {
-    let (connection, handle, _) = rtnetlink::new_connection().map_err(Error::Connection)?;
-    let driver = tokio::spawn(connection);
+    let (handle, _driver) = crate::netlink::connect().map_err(Error::Connection)?;
     let host_mask = if address.is_ipv4() { 32 } else { 128 };
     let mut request = handle.address().add(LOOPBACK, address, host_mask).replace();
     // Otherwise an address of IPv6 cannot be listened on at once.
     request.message_mut().header.flags |= AddressHeaderFlags::Nodad;
-    let added = request.execute().await;
-    driver.abort();
-    added.map_err(|source| Error::Kernel { action: "add", address, source })
+    request.execute().await.map_err(|source| Error::Kernel { action: "add", address, source })
 }
 
 /// Ends that. That the address is not there is success.
 #[boxed]
 pub async fn remove(address: IpAddr) -> Result<(), Error> {
-    let (connection, handle, _) = rtnetlink::new_connection().map_err(Error::Connection)?;
-    let driver = tokio::spawn(connection);
+    let (handle, _driver) = crate::netlink::connect().map_err(Error::Connection)?;
     let failed = |source| Error::Kernel { action: "remove", address, source };
-    let removed = async {
-        let mut addresses = handle.address().get().set_link_index_filter(LOOPBACK).execute();
-        while let Some(message) = addresses.try_next().await.map_err(failed)? {
-            let ours = message
-                .attributes
-                .iter()
-                .any(|a| matches!(a, AddressAttribute::Address(ip) if *ip == address));
-            if ours {
-                handle.address().del(message).execute().await.map_err(failed)?;
-            }
+    let mut addresses = handle.address().get().set_link_index_filter(LOOPBACK).execute();
+    while let Some(message) = addresses.try_next().await.map_err(failed)? {
+        if message.attributes.contains(&AddressAttribute::Address(address)) {
+            handle.address().del(message).execute().await.map_err(failed)?;
         }
-        Ok(())
-    };
-    let removed = removed.await;
-    driver.abort();
-    removed
+    }
+    Ok(())
 }

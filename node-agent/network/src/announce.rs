@@ -58,8 +58,7 @@ const HOP_LIMIT: u32 = 255;
 #[boxed]
 pub async fn add(address: IpAddr, lifetime: Duration) -> Result<(), Error> {
     let index = link(address)?.ifindex() as u32;
-    let (connection, handle, _) = rtnetlink::new_connection().map_err(failed("add", address))?;
-    let driver = tokio::spawn(connection);
+    let (handle, _driver) = crate::netlink::connect().map_err(failed("add", address))?;
     let mut request = handle.address().add(index, address, IpNet::from(address).prefix_len()).replace();
     // The preferred lifetime stays 0, so connections that the machine opens do not come from this address.
     let mut lifetimes = CacheInfo::default();
@@ -70,9 +69,7 @@ pub async fn add(address: IpAddr, lifetime: Duration) -> Result<(), Error> {
         // The machine that had it before may still answer for a moment, which must not make it unusable here.
         attributes.push(AddressAttribute::Flags(AddressFlags::Nodad | AddressFlags::Noprefixroute));
     }
-    let added = request.execute().await;
-    driver.abort();
-    added.map_err(io::Error::other).map_err(failed("add", address))
+    request.execute().await.map_err(io::Error::other).map_err(failed("add", address))
 }
 
 /// Tells the neighbours that `address`, which was added, is here. A packet may be lost, so callers repeat this.
@@ -88,8 +85,7 @@ pub fn announce(address: IpAddr) -> Result<(), Error> {
 /// Takes away what [`add`] added. That the address is not there is success.
 #[boxed]
 pub async fn remove(address: IpAddr) -> Result<(), Error> {
-    let (connection, handle, _) = rtnetlink::new_connection().map_err(failed("remove", address))?;
-    let driver = tokio::spawn(connection);
+    let (handle, _driver) = crate::netlink::connect().map_err(failed("remove", address))?;
     let removed = async {
         let all: Vec<_> = handle.address().get().execute().try_collect().await?;
         for message in all {
@@ -100,9 +96,7 @@ pub async fn remove(address: IpAddr) -> Result<(), Error> {
         }
         Ok::<(), rtnetlink::Error>(())
     };
-    let removed = removed.await;
-    driver.abort();
-    removed.map_err(io::Error::other).map_err(failed("remove", address))
+    removed.await.map_err(io::Error::other).map_err(failed("remove", address))
 }
 
 /// Says why `address` could not be added, without changing anything.

@@ -13,6 +13,7 @@ use rustix::{
     },
 };
 use tokio::io::{Interest, unix::AsyncFd};
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::limits;
 
@@ -106,4 +107,10 @@ pub fn attributes(mut rest: &[u8]) -> impl Iterator<Item = Attribute<'_>> {
 
 pub fn find(within: &[u8], kind: u16) -> Option<&[u8]> {
     attributes(within).find(|attribute| attribute.kind == kind).map(|attribute| attribute.value)
+}
+
+/// Opens an rtnetlink connection, which closes when the returned task is dropped.
+pub fn connect() -> io::Result<(rtnetlink::Handle, AbortOnDropHandle<()>)> {
+    let (connection, handle, _) = rtnetlink::new_connection()?;
+    Ok((handle, AbortOnDropHandle::new(tokio::spawn(connection))))
 }

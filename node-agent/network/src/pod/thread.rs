@@ -43,11 +43,7 @@ where
         .build()
         .map_err(Error::file("starting an event loop for", "netlink"))?;
     runtime.block_on(async {
-        let (connection, handle, _) =
-            rtnetlink::new_connection().map_err(Error::file("opening", "netlink"))?;
-        let connection = tokio::spawn(connection);
-        let outcome = work(handle).await;
-        connection.abort();
-        outcome
+        let (handle, _driver) = crate::netlink::connect().map_err(Error::file("opening", "netlink"))?;
+        work(handle).await
     })
 }
