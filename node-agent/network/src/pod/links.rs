@@ -97,7 +97,7 @@ async fn route(
         .link_group(options.interface_group())
         .address(mac_address(&options.name).to_vec())
         .up();
-    handle.link().set(change.build()).execute().await.map_err(Error::netlink(format!("starting {host}")))?;
+    update(handle, change.build(), &format!("starting {host}")).await?;
     if has_ipv6 {
         add_address(handle, index, LINK_LOCAL).await?;
     }
@@ -144,7 +144,7 @@ pub async fn connect(
     thread::run(None, move |handle| async move {
         lay(&handle, &host, &pod, mtu).await?;
         let moved = LinkUnspec::new_with_name(&pod).setns_by_fd(target.as_raw_fd()).build();
-        handle.link().set(moved).execute().await.map_err(Error::netlink("moving an interface into the pod"))
+        update(&handle, moved, "moving an interface into the pod").await
     })
     .await?;
     let (pod, own) = (pod_end(id), addresses.to_vec());
@@ -164,7 +164,7 @@ pub async fn connect(
 pub async fn start_loopback(namespace: &Path) -> Result<()> {
     thread::run(Some(namespace), |handle| async move {
         let up = LinkUnspec::new_with_name("lo").up().build();
-        handle.link().set(up).execute().await.map_err(Error::netlink("starting loopback"))
+        update(&handle, up, "starting loopback").await
     })
     .await
 }
@@ -182,7 +182,7 @@ async fn lay(handle: &Handle, host: &str, pod: &str, mtu: Option<u32>) -> Result
         .map_err(Error::netlink(format!("making cable {host}")))?;
     if let Some(mtu) = mtu {
         let change = LinkUnspec::new_with_name(pod).mtu(mtu).build();
-        handle.link().set(change).execute().await.map_err(Error::netlink(format!("sizing cable {pod}")))?;
+        update(handle, change, &format!("sizing cable {pod}")).await?;
     }
     Ok(())
 }
@@ -193,14 +193,9 @@ async fn configure_pod(handle: &Handle, pod: &str, addresses: &[IpAddr], gateway
     // redirects and no other router, and needs no link-local address.
     set_ipv6(pod, &[("accept_redirects", "0"), ("accept_ra", "0"), ("addr_gen_mode", "1")])?;
     let change = LinkUnspec::new_with_index(index).name(POD_INTERFACE);
-    handle
-        .link()
-        .set(change.build())
-        .execute()
-        .await
-        .map_err(Error::netlink("naming the pod's interface"))?;
+    update(handle, change.build(), "naming the pod's interface").await?;
     let up = LinkUnspec::new_with_index(index).up().build();
-    handle.link().set(up).execute().await.map_err(Error::netlink("starting the pod's interface"))?;
+    update(handle, up, "starting the pod's interface").await?;
     for address in addresses {
         add_address(handle, index, IpNet::from(*address)).await?;
     }
@@ -280,4 +275,19 @@ pub async fn find(handle: &Handle, name: &str) -> Result<Option<LinkMessage>> {
 fn is_gone(error: &rtnetlink::Error) -> bool {
     let gone = [rustix::io::Errno::NODEV, rustix::io::Errno::NXIO].map(|errno| -errno.raw_os_error());
     matches!(error, rtnetlink::Error::NetlinkError(message) if gone.contains(&message.raw_code()))
+}
+
+async fn update(handle: &Handle, change: LinkMessage, action: &str) -> Result<()> {
+    handle.link().set(change).execute().await.map_err(Error::netlink(action))
+}
+
+/// Sets a tunnel device up, gives it the gateway address of each pod CIDR, and returns its index.
+pub async fn start_tunnel(handle: &Handle, name: &str, mtu: u32, pod_cidrs: &[IpNet]) -> Result<u32> {
+    let index = require(handle, name).await?;
+    let change = LinkUnspec::new_with_index(index).mtu(mtu).up().build();
+    update(handle, change, &format!("starting {name}")).await?;
+    for address in pod_cidrs.iter().filter_map(gateway) {
+        add_address(handle, index, address.into()).await?;
+    }
+    Ok(index)
 }

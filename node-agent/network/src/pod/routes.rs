@@ -58,13 +58,7 @@ pub async fn deleted(notifications: &Subscription) {
 /// Leads an address into the veth with this index.
 pub async fn add_to_pod(handle: &Handle, address: IpAddr, index: u32) -> Result<()> {
     let route = local(address.into())?.output_interface(index).scope(RouteScope::Link).build();
-    handle
-        .route()
-        .add(route)
-        .replace()
-        .execute()
-        .await
-        .map_err(Error::netlink(format!("routing to {address}")))
+    replace(handle, route, format!("routing to {address}")).await
 }
 
 /// Refuses packets for addresses of exactly these CIDRs that no pod has: they would follow the default route. The `metric` tells
@@ -74,18 +68,12 @@ pub async fn refuse_unused(cidrs: Vec<IpNet>, metric: u32) -> Result<()> {
         for route in ours(&handle, LOCAL_PROTOCOL).await? {
             let is_wanted = destination(&route).is_some_and(|of| cidrs.iter().any(|cidr| cidr.trunc() == of));
             if !is_wanted && route.attributes.contains(&RouteAttribute::Priority(metric)) {
-                handle
-                    .route()
-                    .del(route)
-                    .execute()
-                    .await
-                    .map_err(Error::netlink("removing a route to pods"))?;
+                delete(&handle, route, "pods").await?;
             }
         }
         for cidr in cidrs {
             let route = local(cidr)?.kind(RouteType::Unreachable).priority(metric).build();
-            let added = handle.route().add(route).replace().execute().await;
-            added.map_err(Error::netlink(format!("routing {cidr}")))?;
+            replace(&handle, route, format!("routing {cidr}")).await?;
         }
         Ok(())
     })
@@ -159,8 +147,7 @@ async fn replace_all(
         let mut outcome = remove_others(&handle, protocol, cidrs.clone()).await;
         for cidr in cidrs {
             let route = complete(local(cidr)?.protocol(RouteProtocol::from(protocol))).build();
-            let added = handle.route().add(route).replace().execute().await;
-            outcome = outcome.and(added.map_err(Error::netlink(format!("routing {cidr}"))));
+            outcome = outcome.and(replace(&handle, route, format!("routing {cidr}")).await);
         }
         outcome
     })
@@ -198,19 +185,13 @@ async fn add(handle: &Handle, route: &Route, tunnel: Option<u32>) -> Result<()> 
         Some(device) => message.output_interface(device).onlink(),
         None => message,
     };
-    let added = handle.route().add(message.build()).replace().execute().await;
-    added.map_err(Error::netlink(format!("routing {cidr} to {node}")))
+    replace(handle, message.build(), format!("routing {cidr} to {node}")).await
 }
 
 async fn remove_others(handle: &Handle, protocol: u8, wanted: BTreeSet<IpNet>) -> Result<()> {
     for route in ours(handle, protocol).await? {
         if destination(&route).is_none_or(|cidr| !wanted.contains(&cidr)) {
-            handle
-                .route()
-                .del(route)
-                .execute()
-                .await
-                .map_err(Error::netlink("removing a route to a node"))?;
+            delete(handle, route, "a node").await?;
         }
     }
     Ok(())
@@ -239,4 +220,12 @@ fn destination(route: &RouteMessage) -> Option<IpNet> {
         _ => None,
     })?;
     IpNet::new(address, route.header.destination_prefix_length).ok()
+}
+
+async fn replace(handle: &Handle, route: RouteMessage, action: String) -> Result<()> {
+    handle.route().add(route).replace().execute().await.map_err(Error::netlink(action))
+}
+
+async fn delete(handle: &Handle, route: RouteMessage, to: &str) -> Result<()> {
+    handle.route().del(route).execute().await.map_err(Error::netlink(format!("removing a route to {to}")))
 }

@@ -15,10 +15,9 @@ use ipnet::IpNet;
 use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::link::LinkAttribute;
 use rtnetlink::packet_route::neighbour::{NeighbourAttribute, NeighbourFlags};
-use rtnetlink::{Handle, LinkUnspec, LinkVxlan};
+use rtnetlink::{Handle, LinkVxlan};
 
 use super::error::{Error, Result};
-use super::ipam::gateway;
 use super::links::{self, mac_address};
 use super::peers::Route;
 use crate::Family;
@@ -77,14 +76,9 @@ pub async fn ensure(
         };
         handle.link().add(new.build()).execute().await.map_err(Error::netlink(format!("making {name}")))?;
     }
-    let index = links::require(handle, name).await?;
     let mtu = path_mtu.unwrap_or(USUAL_MTU).saturating_sub(overhead(Family::of(own)));
-    let change = LinkUnspec::new_with_index(index).mtu(mtu).up().build();
-    handle.link().set(change).execute().await.map_err(Error::netlink(format!("starting {name}")))?;
     // What the node itself sends gets an address of its pod CIDR, so that answers come back through the tunnel.
-    for address in pod_cidrs.iter().filter_map(gateway) {
-        links::add_address(handle, index, address.into()).await?;
-    }
+    let index = links::start_tunnel(handle, name, mtu, pod_cidrs).await?;
     set_neighbours(handle, index, routes)
         .await
         .map_err(Error::netlink(format!("telling {name} of other nodes")))?;

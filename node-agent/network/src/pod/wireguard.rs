@@ -11,14 +11,13 @@ use std::process::Stdio;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use ipnet::IpNet;
-use rtnetlink::{LinkUnspec, LinkWireguard};
+use rtnetlink::LinkWireguard;
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 use tokio::time::timeout;
 
 use super::error::{Error, Result};
-use super::ipam::gateway;
 use super::peers::Peer;
 use super::{links, thread};
 use crate::{Family, limits};
@@ -185,15 +184,9 @@ pub async fn ensure(base: &'static str, pod_cidrs: Vec<IpNet>, link_mtu: Option<
         {
             start_in_user_space(&name, refusal).await?;
         }
-        let index = links::require(&handle, &name).await?;
         let mtu = link_mtu.unwrap_or(USUAL_MTU).saturating_sub(OVERHEAD);
-        let change = LinkUnspec::new_with_index(index).mtu(mtu).up().build();
-        handle.link().set(change).execute().await.map_err(Error::netlink(format!("starting {name}")))?;
         // Peers accept only sources in our pod CIDRs, also from the node itself.
-        for address in pod_cidrs.iter().filter_map(gateway) {
-            links::add_address(&handle, index, address.into()).await?;
-        }
-        Ok(index)
+        links::start_tunnel(&handle, &name, mtu, &pod_cidrs).await
     })
     .await
 }
