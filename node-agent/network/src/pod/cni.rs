@@ -113,22 +113,13 @@ impl Plugins {
         Ok(Attachment { addresses })
     }
 
-    /// Asks the plugins whether a pod is still attached as they left it.
-    pub async fn check(&self, id: &str, namespace: &Path, cache: &Path) -> Result<()> {
-        let result = cached_result(id, cache);
-        for plugin in self.plugins() {
-            self.call("CHECK", plugin, id, namespace, &result).await?;
-        }
-        Ok(())
-    }
-
     /// Detaches a pod.
     pub async fn delete(&self, id: &str, namespace: &Path, cache: &Path) -> Result<()> {
-        let result = cached_result(id, cache);
-        for plugin in self.plugins().iter().rev() {
-            self.call("DEL", plugin, id, namespace, &result).await?;
-        }
         let path = cache.join(id);
+        let cached: Value = serde_json::from_slice(&fs::read(&path).unwrap_or_default()).unwrap_or_default();
+        for plugin in self.plugins().iter().rev() {
+            self.call("DEL", plugin, id, namespace, &cached["result"]).await?;
+        }
         fs::remove_file(&path).map_err(Error::file("removing", path))
     }
 
@@ -198,12 +189,6 @@ impl Plugins {
         }
         Value::Object(all)
     }
-}
-
-fn cached_result(id: &str, cache: &Path) -> Value {
-    let bytes = fs::read(cache.join(id)).unwrap_or_default();
-    let cached: Value = serde_json::from_slice(&bytes).unwrap_or(Value::Null);
-    cached["result"].clone()
 }
 
 fn addresses(result: &Value) -> Vec<IpAddr> {

@@ -180,11 +180,6 @@ impl Server {
     pub fn pod_network(&self) -> Arc<PodNetwork> {
         self.runtime.network.clone()
     }
-
-    /// Where exec, attach and port-forward are served.
-    pub fn streaming_address(&self) -> std::net::SocketAddr {
-        self.runtime.streaming.address()
-    }
 }
 
 impl Runtime {

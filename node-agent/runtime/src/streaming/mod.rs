@@ -95,11 +95,6 @@ impl Streaming {
         Ok(Self { address, listener: Mutex::new(Some(listener)), offered: Mutex::default() })
     }
 
-    /// Where it is.
-    pub fn address(&self) -> SocketAddr {
-        self.address
-    }
-
     /// A URL for a session: usable once, within [`STREAM_TOKEN_TTL`].
     pub fn offer(&self, session: Session) -> Result<String> {
         let mut offered = self.offered.lock();
