@@ -64,6 +64,27 @@ fn ip(namespace: &InNamespace, arguments: &str) -> String {
     String::from_utf8(done.stdout).unwrap()
 }
 
+fn nft(namespace: &InNamespace, command: &str) -> String {
+    let done = inside(namespace, || Command::new("nft").arg(command).output()).unwrap();
+    assert!(done.status.success(), "nft {command}: {}", String::from_utf8_lossy(&done.stderr));
+    String::from_utf8(done.stdout).unwrap()
+}
+
+fn socket_in(namespace: &InNamespace, family: Family, port: u16) -> UdpSocket {
+    let any = if family == Family::V4 { "0.0.0.0" } else { "::" };
+    let socket = inside(namespace, || UdpSocket::bind((any, port))).unwrap();
+    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket
+}
+
+/// Creates a network namespace and attaches it as a pod.
+fn attach(node: &InNamespace, network: &PodNetwork, id: &str) -> (InNamespace, Vec<IpAddr>) {
+    let pod = namespace(&format!("{}-{id}", node.0)).unwrap();
+    let path = Path::new("/run/netns").join(&pod.0);
+    let attached = inside(node, || block_on(network.attach(id, &path, &PodIdentity::default())));
+    (pod, attached.unwrap().addresses)
+}
+
 fn wait_for(what: &str, mut condition: impl FnMut() -> bool) {
     let begin = Instant::now();
     while !condition() {
@@ -110,11 +131,7 @@ impl Node {
         options.node_addresses.clone_from(&peer.addresses);
         options.pod_cidrs.clone_from(&peer.pod_cidrs);
         let network = PodNetwork::new(options).unwrap();
-        let pod = namespace(&format!("{name}-pod{number}")).unwrap();
-        let path = Path::new("/run/netns").join(&pod.0);
-        let pod_addresses = inside(&node, || block_on(network.attach("pod", &path, &PodIdentity::default())))
-            .unwrap()
-            .addresses;
+        let (pod, pod_addresses) = attach(&node, &network, "pod");
         Self { namespace: node, network, peer, pod, pod_addresses, _state: state }
     }
 
@@ -304,12 +321,10 @@ fn a_udp_client_that_never_pauses_moves_on_to_the_next_pod() {
     let objects = Arc::new(fake::Objects::new());
     let (client, _proxy) = (Client::new(objects.clone()), one.proxy(&objects));
     create_service(&client, "UDP");
-    for (family, service, node_port, anywhere) in [
-        (Family::V4, "10.96.0.5:53", "192.168.1.1:30053", "0.0.0.0:0"),
-        (Family::V6, "[fd02::5]:53", "[fd00:1::1]:30053", "[::]:0"),
-    ] {
-        let (pod, outsider) = (one.socket(family, 0), inside(&router, || UdpSocket::bind(anywhere)).unwrap());
-        outsider.set_read_timeout(Some(PATIENCE)).unwrap();
+    for (family, service, node_port) in
+        [(Family::V4, "10.96.0.5:53", "192.168.1.1:30053"), (Family::V6, "[fd02::5]:53", "[fd00:1::1]:30053")]
+    {
+        let (pod, outsider) = (one.socket(family, 0), socket_in(&router, family, 0));
         // The last one is the client itself.
         for node in [&two, &three, &one] {
             let server = node.socket(family, 5353);
@@ -385,11 +400,8 @@ fn a_pod_is_reached_at_once_at_an_address_that_another_had() {
     options.pod_cidrs = vec!["10.244.1.0/30".parse().unwrap()];
     let network = PodNetwork::new(options).unwrap();
     for id in ["first", "second"] {
-        let pod = namespace(&format!("kontiki-reuse-{id}")).unwrap();
-        let path = Path::new("/run/netns").join(&pod.0);
-        let address = inside(&node, || block_on(network.attach(id, &path, &PodIdentity::default())))
-            .unwrap()
-            .addresses[0];
+        let (pod, addresses) = attach(&node, &network, id);
+        let (address, path) = (addresses[0], Path::new("/run/netns").join(&pod.0));
         let socket = inside(&pod, || UdpSocket::bind((address, 7))).unwrap();
         socket.set_read_timeout(Some(DEADLINE / 6)).unwrap();
         // Sent only once: the kernel would find a new hardware address by itself after some seconds.

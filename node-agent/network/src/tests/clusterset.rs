@@ -24,12 +24,6 @@ impl Member {
             block_on(self.tunnel.connect(&self.plan, false)).unwrap();
         });
     }
-
-    fn nft(&self, command: &str) {
-        assert!(
-            inside(&self.node.namespace, || Command::new("nft").arg(command).status()).unwrap().success()
-        );
-    }
 }
 
 impl Drop for Member {
@@ -72,13 +66,6 @@ fn members(name: &str) -> Option<(InNamespace, [Member; 3])> {
         member.connect();
     }
     Some((router, members))
-}
-
-fn socket_in(namespace: &InNamespace, family: Family, port: u16) -> UdpSocket {
-    let any = if family == Family::V4 { "0.0.0.0" } else { "::" };
-    let socket = inside(namespace, || UdpSocket::bind((any, port))).unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
-    socket
 }
 
 /// Sends a few times, and says whether the server has heard it.
@@ -150,7 +137,7 @@ fn without_the_device_nothing_leaves_in_the_clear_and_probes_say_so() {
     ip(&router, "address add 10.244.3.2/32 dev lan1");
     let (client, server) = (one.node.socket(Family::V4, 0), socket_in(&router, Family::V4, 7));
     let leaks = || arrives(&client, "10.244.3.2:7".parse().unwrap(), &server);
-    one.nft("delete table inet kontiki-clusterset");
+    nft(&one.node.namespace, "delete table inet kontiki-clusterset");
     assert!(!leaks());
     inside(&one.node.namespace, || block_on(one.tunnel.disturbed()));
     inside(&one.node.namespace, || block_on(one.tunnel.guard(&one.plan, &[].into()))).unwrap();

@@ -3,25 +3,11 @@
 use super::*;
 use crate::{Outages, nftables::Table};
 
-fn nft(namespace: &InNamespace, command: &str) -> String {
-    let done = inside(namespace, || Command::new("nft").arg(command).output()).unwrap();
-    assert!(done.status.success(), "nft {command}: {}", String::from_utf8_lossy(&done.stderr));
-    String::from_utf8(done.stdout).unwrap()
-}
-
-/// A further pod of a node, and its addresses.
-fn attach(node: &Node, id: &str) -> (InNamespace, Vec<IpAddr>) {
-    let pod = namespace(&format!("{}-{id}", node.namespace.0)).unwrap();
-    let path = Path::new("/run/netns").join(&pod.0);
-    let attached =
-        inside(&node.namespace, || block_on(node.network.attach(id, &path, &PodIdentity::default())));
-    (pod, attached.unwrap().addresses)
-}
-
 #[test]
 fn a_pod_sends_only_with_its_own_addresses() {
     let Some((_router, [one, two, _three])) = cluster("kontiki-forge") else { return };
-    let ((forger, own), (_friend, friend)) = (attach(&one, "forger"), attach(&one, "friend"));
+    let ((forger, own), (_friend, friend)) =
+        (attach(&one.namespace, &one.network, "forger"), attach(&one.namespace, &one.network, "friend"));
     // Then only our rules stand in the way.
     inside(&one.namespace, || crate::forwarding::set("ipv4/conf/kvforger/rp_filter", "0")).unwrap();
     for (at, family) in FAMILIES.into_iter().enumerate() {
