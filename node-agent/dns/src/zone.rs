@@ -9,7 +9,7 @@ use std::{
 
 use hickory_server::proto::rr::{
     Name, RData, Record, RecordType,
-    rdata::{A, AAAA, CNAME, PTR, SOA, SRV, TXT},
+    rdata::{CNAME, PTR, SOA, SRV, TXT},
 };
 
 use crate::limits::{SRV_RECORDS_MAX, TTL_S};
@@ -141,7 +141,12 @@ impl Zone {
             [port, protocol, service, namespace, "svc"]
                 if port.starts_with('_') && protocol.starts_with('_') =>
             {
-                self.port(source, name, kind, namespace, service, &port[1..], &protocol[1..])
+                let answer = self.ports(source, name, namespace, service, Some((&port[1..], &protocol[1..])));
+                if kind == RecordType::SRV {
+                    answer
+                } else {
+                    Answer { exists: answer.exists, ..Answer::default() }
+                }
             }
             _ => Answer::default(),
         }
@@ -157,19 +162,15 @@ impl Zone {
     ) -> Answer {
         match source.service(namespace, service) {
             None => Answer::default(),
+            Some(Service::Headless | Service::Cluster { .. }) if kind == RecordType::SRV => {
+                self.ports(source, name, namespace, service, None)
+            }
             Some(Service::Headless) => {
                 let endpoints = source.endpoints(namespace, service);
                 // A headless service without endpoints does not exist, as CoreDNS sees it.
                 let mut answer = addresses(name, kind, endpoints.iter().map(|endpoint| endpoint.ip));
                 answer.exists = !endpoints.is_empty();
-                if kind == RecordType::SRV {
-                    self.ports(source, name, namespace, service, None)
-                } else {
-                    answer
-                }
-            }
-            Some(Service::Cluster { .. }) if kind == RecordType::SRV => {
-                self.ports(source, name, namespace, service, None)
+                answer
             }
             Some(Service::Cluster { ips, .. }) => addresses(name, kind, ips),
             Some(Service::External(target)) => {
@@ -182,25 +183,6 @@ impl Zone {
                 }
             }
         }
-    }
-
-    #[expect(clippy::too_many_arguments, reason = "each is one label of the name")]
-    fn port(
-        &self,
-        source: &dyn Source,
-        name: &Name,
-        kind: RecordType,
-        namespace: &str,
-        service: &str,
-        port: &str,
-        protocol: &str,
-    ) -> Answer {
-        let mut answer = self.ports(source, name, namespace, service, Some((port, protocol)));
-        if kind != RecordType::SRV {
-            answer.answers.clear();
-            answer.additionals.clear();
-        }
-        answer
     }
 
     fn ports(
@@ -247,7 +229,7 @@ impl Zone {
             let Ok(target) = Name::from_ascii(&target).and_then(|n| n.append_domain(&self.domain)) else {
                 continue;
             };
-            answer.additionals.extend(ips.into_iter().map(|ip| record(&target, address(ip))));
+            answer.additionals.extend(ips.into_iter().map(|ip| record(&target, ip.into())));
             answer.answers.push(record(name, RData::SRV(SRV::new(0, weight, port, target))));
         }
         answer
@@ -294,16 +276,9 @@ pub(crate) fn only(asked: bool, name: &Name, data: Vec<RData>) -> Answer {
     Answer { exists: true, answers, ..Answer::default() }
 }
 
-fn address(ip: IpAddr) -> RData {
-    match ip {
-        IpAddr::V4(ip) => RData::A(A(ip)),
-        IpAddr::V6(ip) => RData::AAAA(AAAA(ip)),
-    }
-}
-
 /// A name that exists, with those of its addresses that are of the type asked for.
 fn addresses(name: &Name, kind: RecordType, ips: impl IntoIterator<Item = IpAddr>) -> Answer {
-    only(true, name, ips.into_iter().map(address).filter(|data| data.record_type() == kind).collect())
+    only(true, name, ips.into_iter().map(RData::from).filter(|data| data.record_type() == kind).collect())
 }
 
 fn pod(source: &dyn Source, name: &Name, kind: RecordType, dashed: &str, namespace: &str) -> Answer {
