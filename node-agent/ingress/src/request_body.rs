@@ -12,12 +12,11 @@ use std::{
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::{Full, LengthLimitError, Limited};
+use http_client::BoxError;
 use hyper::body::Incoming;
 use tokio::sync::mpsc;
 
 use crate::limits;
-
-type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 /// What a pod is sent.
 pub enum RequestBody {
@@ -85,12 +84,12 @@ impl RequestBody {
 
 impl Body for RequestBody {
     type Data = Bytes;
-    type Error = Failure;
+    type Error = BoxError;
 
     fn poll_frame(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Failure>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         match self.get_mut() {
             Self::Whole(bytes) => Pin::new(bytes).poll_frame(context).map_err(|never| match never {}),
             Self::Streamed { body, progress, copies } => {

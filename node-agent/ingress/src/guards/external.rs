@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use http::{HeaderMap, HeaderValue, Request, StatusCode, header, response};
 use http_body_util::{BodyExt, Limited};
+use http_client::BoxError;
 use routes::{
     access::ExternalAuthentication,
     backends::{Origin, Target},
@@ -20,8 +21,6 @@ use crate::{
     request_body::RequestBody,
     upstream::{Destinations, Dialer, Pool, Resolver},
 };
-
-type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 /// What the server decided.
 pub enum Verdict {
@@ -43,7 +42,7 @@ impl Authenticator<'_> {
     /// Asks about a request. The server gets `headers`, and some that describe the request.
     pub async fn ask(&self, about: Variables<'_>, headers: HeaderMap) -> Verdict {
         let said = tokio::time::timeout(limits::AUTHENTICATION_TIMEOUT, self.send(about, headers)).await;
-        let said = match said.map_err(Failure::from).and_then(|said| said) {
+        let said = match said.map_err(BoxError::from).and_then(|said| said) {
             Ok(said) if said.status.is_success() => return Verdict::Admitted(said.headers),
             Ok(said) => said,
             Err(why) => {
@@ -67,7 +66,7 @@ impl Authenticator<'_> {
         Verdict::Refused(reply.into())
     }
 
-    async fn send(&self, about: Variables<'_>, mut headers: HeaderMap) -> Result<response::Parts, Failure> {
+    async fn send(&self, about: Variables<'_>, mut headers: HeaderMap) -> Result<response::Parts, BoxError> {
         let expanded = |template: &str| about.expand(template, &[]).ok_or("a URL is too long");
         let (host, uri) = (expanded(&self.server.host)?, about.uri.to_string());
         let url = format!("{}{uri}", expanded("$scheme://$http_host")?);
@@ -87,7 +86,7 @@ impl Authenticator<'_> {
         let target = self.target(&about.owner.key.0, host.trim_matches(['[', ']'])).await?;
         let timeout = routes::limits::CONNECT_TIMEOUT;
         let dialer = Dialer { destinations: self.destinations, target: &target, certificate: None, timeout };
-        let mut failure = Failure::from("it has no address");
+        let mut failure = BoxError::from("it has no address");
         for address in target.backend.tries().take(limits::TRIES_MAX) {
             match self.pool.send(address, dialer, request).await {
                 Ok(answer) => {
@@ -102,7 +101,7 @@ impl Authenticator<'_> {
         Err(failure)
     }
 
-    async fn target(&self, namespace: &str, host: &str) -> Result<Target, Failure> {
+    async fn target(&self, namespace: &str, host: &str) -> Result<Target, BoxError> {
         let mut target = match &self.server.service {
             Some(service) => service.clone(),
             None => self

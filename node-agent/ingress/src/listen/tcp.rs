@@ -10,6 +10,7 @@ use std::{
 };
 
 use http::{HeaderValue, StatusCode, Version, header};
+use http_client::{BoxError, Stream};
 use hyper::service::service_fn;
 use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
@@ -27,10 +28,8 @@ use super::{Socket, handshake::Hello, proxy_protocol};
 use crate::{
     limits,
     proxy::{Client, Session},
-    upstream::{Dialer, Stream},
+    upstream::Dialer,
 };
-
-type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 /// What is left to do with a connection once its listener is known. It holds nothing of the plan, which may be large and
 /// is replaced many times while a connection lives.
@@ -75,7 +74,7 @@ impl Socket {
         mut stream: TcpStream,
         mut from: IpAddr,
         place: OwnedSemaphorePermit,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), BoxError> {
         _ = stream.set_nodelay(true);
         // The kernel then notices clients that are gone without a word.
         _ = nix::sys::socket::setsockopt(&stream, nix::sys::socket::sockopt::KeepAlive, &true);
@@ -93,7 +92,7 @@ impl Socket {
         }
     }
 
-    async fn begin(&self, mut stream: TcpStream, client: &mut Client) -> Result<Next, Failure> {
+    async fn begin(&self, mut stream: TcpStream, client: &mut Client) -> Result<Next, BoxError> {
         let port = self.port.load_full();
         match port.transport {
             Transport::Http => return Ok(Next::Requests(Box::new(stream))),
@@ -133,7 +132,7 @@ impl Socket {
         listener: &Listener,
         name: &str,
         client: &Client,
-    ) -> Result<Box<dyn Stream>, Failure> {
+    ) -> Result<Box<dyn Stream>, BoxError> {
         let rule = listener.table.for_connection(name).ok_or("no route takes it")?;
         let behaviour = &rule.behaviour;
         if behaviour.refusal.is_some() || !behaviour.access.admits(client.peer.address) {
@@ -143,7 +142,7 @@ impl Socket {
         // What is passed through is TLS already.
         target.tls.take_if(|_| listener.mode == Mode::Passthrough);
         let dialer = Dialer::new(&self.proxy.destinations, &target, listener, behaviour);
-        let mut failure = Failure::from("its backend has no pods");
+        let mut failure = BoxError::from("its backend has no pods");
         for pod in target.backend.tries().take(limits::TRIES_MAX) {
             match dialer.dial(pod, None).await {
                 Ok(stream) => {
@@ -156,7 +155,7 @@ impl Socket {
         Err(failure)
     }
 
-    async fn answer(&self, stream: Box<dyn Stream>, client: Client) -> Result<(), Failure> {
+    async fn answer(&self, stream: Box<dyn Stream>, client: Client) -> Result<(), BoxError> {
         let mut builder = auto::Builder::new(TokioExecutor::new());
         builder
             .http1()

@@ -12,6 +12,7 @@ use std::{
 use bytes::Bytes;
 use http::{HeaderMap, Request, Response, request::Builder};
 use http_body_util::{BodyExt, Full};
+use http_client::Stream;
 use hyper::{
     body::Incoming,
     client::conn::{http1, http2},
@@ -31,8 +32,6 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject
 use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::{TlsAcceptor, TlsConnector, client::TlsStream};
-
-use crate::upstream::Stream;
 
 pub struct Authority(CertifiedIssuer<'static, KeyPair>);
 

@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use http_client::tls::Trust;
+use http_client::{Stream, tls::Trust};
 use nix::sys::socket::SockType;
 use routes::{
     backends::Target,
@@ -12,18 +12,10 @@ use routes::{
 };
 use rustls::{ClientConfig, client::Resumption, sign::SingleCertAndKey};
 use rustls_pki_types::ServerName;
-use tokio::{
-    io::{AsyncRead, AsyncWrite},
-    net::TcpSocket,
-};
+use tokio::net::TcpSocket;
 use tokio_rustls::TlsConnector;
 
 use super::{Destinations, Error, verify::verify};
-
-/// A connection, with or without TLS.
-pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
-
-impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
 
 /// How the pods of a backend are connected to.
 #[derive(Clone, Copy)]

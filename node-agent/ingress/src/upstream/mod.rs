@@ -28,7 +28,7 @@ use routes::backends::Origin;
 use tokio::time::Instant;
 
 pub use self::{
-    connect::{Dialer, Stream},
+    connect::Dialer,
     destination::{Destinations, IDENTITY_PRIORITY, Topology},
     resolve::Resolver,
 };
