@@ -43,9 +43,7 @@ async fn requests_find_the_pods_that_are_there() {
 
 #[tokio::test]
 async fn a_broken_request_is_sent_again_only_if_that_is_safe() {
-    let site = Site::start().await;
-    site.pod("web").await;
-    site.ingress("web", "a.io/", "web", &[]).await;
+    let site = Site::with_ingress(&[]).await;
     site.until("a.io/", 200).await;
     for (method, expect) in [("GET", 200), ("POST", 502)] {
         assert_eq!(site.ask(get(&format!("a.io/{method}/break-once")).method(method), "").await.code, expect);
@@ -81,9 +79,7 @@ async fn annotations_change_what_happens_or_are_named_in_an_event() {
 
 #[tokio::test]
 async fn a_connection_may_change_its_protocol() {
-    let site = Site::start().await;
-    site.pod("web").await;
-    site.ingress("web", "a.io/", "web", &[]).await;
+    let site = Site::with_ingress(&[]).await;
     site.until("a.io/", 200).await;
     let mut stream = TcpStream::connect(site.at(PLAIN)).await.unwrap();
     stream
@@ -145,15 +141,9 @@ async fn clients_are_refused_by_address_and_by_rate() {
 
 #[tokio::test]
 async fn passwords_come_from_a_secret_and_nobody_gets_in_without_it() {
-    let site = Site::start().await;
-    site.pod("web").await;
-    site.ingress(
-        "web",
-        "a.io/",
-        "web",
-        &[("auth-type", "basic"), ("auth-secret", "users"), ("auth-realm", "Staff")],
-    )
-    .await;
+    let site =
+        Site::with_ingress(&[("auth-type", "basic"), ("auth-secret", "users"), ("auth-realm", "Staff")])
+            .await;
     site.until("a.io/", 503).await;
     site.secret("users", &[("auth", "ann:{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=")]).await;
     assert_eq!(site.until("a.io/", 401).await.header("www-authenticate"), "Basic realm=\"Staff\"");
@@ -221,7 +211,7 @@ async fn requests_and_answers_have_what_users_of_nginx_expect() {
     assert_eq!((challenge.code, challenge.header("strict-transport-security")), (200, ""));
     assert_eq!(challenge.pod["x-request-id"].as_str().unwrap().len(), 32);
 
-    let connect = async || Connection::secure(authority.connect(site.at(SECURE), "a.io", None).await).await;
+    let connect = async || authority.http2(site.at(SECURE), "a.io", None).await;
     let mut secure = eventually("TLS", connect).await;
     let large =
         |url: &str| (0..200).fold(get(url), |request, at| request.header(format!("x-{at}"), "x".repeat(160)));

@@ -18,7 +18,7 @@ async fn listeners_come_and_go_without_failing_a_request_of_another() {
     site.gateway(json!([plain("a.io")]), Value::Null).await;
     site.until("a.io/", 200).await;
     let mut steady = Connection::plain(site.at(PLAIN)).await.unwrap();
-    let connect = async || Connection::secure(authority.connect(site.at(SECURE), "c.io", None).await).await;
+    let connect = async || authority.http2(site.at(SECURE), "c.io", None).await;
 
     // The second time shows that a port which was closed can be opened again.
     for _ in 0..2 {

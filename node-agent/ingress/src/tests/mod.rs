@@ -27,7 +27,7 @@ use k8s_openapi::api::{
 };
 use routes::gateway::kinds::{Gateway, GatewayClass};
 use serde_json::{Value, json};
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use self::peers::{Authority, Connection, Got, Issued, Pod, get};
 use crate::{Metrics, Options, Server, TrustedProxies};
@@ -44,13 +44,7 @@ struct Site {
     api: Client,
     address: IpAddr,
     metrics: Metrics,
-    shutdown: CancellationToken,
-}
-
-impl Drop for Site {
-    fn drop(&mut self) {
-        self.shutdown.cancel();
-    }
+    _stop: DropGuard,
 }
 
 /// Tries again until there is a result.
@@ -68,6 +62,14 @@ async fn eventually<T>(what: &str, mut attempt: impl AsyncFnMut() -> Option<T>) 
 impl Site {
     async fn start() -> Self {
         Self::behind(TrustedProxies::default()).await
+    }
+
+    /// A site with one pod behind an Ingress for `a.io/`.
+    async fn with_ingress(annotations: &[(&str, &str)]) -> Self {
+        let site = Self::start().await;
+        site.pod("web").await;
+        site.ingress("web", "a.io/", "web", annotations).await;
+        site
     }
 
     async fn behind(trusted_proxies: TrustedProxies) -> Self {
@@ -88,12 +90,8 @@ impl Site {
         };
         let informers = Informers::new(objects.clone(), shutdown.clone());
         let server = Server::new(options, objects.clone(), informers);
-        let site = Self {
-            api: Client::new(objects),
-            address,
-            metrics: server.metrics(),
-            shutdown: shutdown.clone(),
-        };
+        let _stop = shutdown.clone().drop_guard();
+        let site = Self { api: Client::new(objects), address, metrics: server.metrics(), _stop };
         tokio::spawn(server.run(shutdown));
         let class = json!({"metadata": {"name": "k"}, "spec": {"controller": api::INGRESS_CONTROLLER, "controllerName": api::GATEWAY_CONTROLLER}});
         site.api.create::<IngressClass>(&serde_json::from_value(class.clone()).unwrap()).await.unwrap();

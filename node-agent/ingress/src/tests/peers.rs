@@ -25,7 +25,7 @@ use hyper_util::{
 use parking_lot::Mutex;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, SanType};
 use rustls::{
-    ClientConfig, RootCertStore, ServerConfig, SignatureScheme, client::ResolvesClientCert,
+    RootCertStore, ServerConfig, SignatureScheme, client::ResolvesClientCert,
     crypto::aws_lc_rs::default_provider, server::WebPkiClientVerifier, sign::CertifiedKey,
 };
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject};
@@ -114,10 +114,7 @@ impl Authority {
         name: &str,
         own: Option<&Issued>,
     ) -> Option<TlsStream<TcpStream>> {
-        let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()))
-            .with_safe_default_protocol_versions()
-            .unwrap();
-        let builder = builder.with_root_certificates(self.roots());
+        let builder = http_client::tls::Trust::roots(self.roots()).builder();
         let mut config = match own {
             Some(own) => builder.with_client_cert_resolver(Arc::new(own.clone())),
             None => builder.with_no_client_auth(),
@@ -125,6 +122,14 @@ impl Authority {
         config.alpn_protocols = vec![b"h2".to_vec()];
         let name = ServerName::try_from(name.to_owned()).unwrap();
         TlsConnector::from(Arc::new(config)).connect(name, TcpStream::connect(to).await.ok()?).await.ok()
+    }
+
+    /// Connects, and speaks HTTP/2.
+    pub async fn http2(&self, to: SocketAddr, name: &str, own: Option<&Issued>) -> Option<Connection> {
+        let stream = TokioIo::new(self.connect(to, name, own).await?);
+        let (sender, connection) = http2::handshake(TokioExecutor::new(), stream).await.ok()?;
+        tokio::spawn(connection);
+        Some(Connection::Secure(sender))
     }
 }
 
@@ -243,13 +248,6 @@ impl Connection {
         let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.ok()?;
         tokio::spawn(connection);
         Some(Self::Plain(sender))
-    }
-
-    pub async fn secure(stream: Option<TlsStream<TcpStream>>) -> Option<Self> {
-        let (sender, connection) =
-            http2::handshake(TokioExecutor::new(), TokioIo::new(stream?)).await.ok()?;
-        tokio::spawn(connection);
-        Some(Self::Secure(sender))
     }
 
     pub async fn send(&mut self, request: Builder, body: &str) -> Option<Got> {

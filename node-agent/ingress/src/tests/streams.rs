@@ -29,8 +29,7 @@ async fn one_port_passes_tls_through_ends_it_and_serves_https() {
         ("web.io", &of_node, &plain, true),
     ] {
         let attempt = async || {
-            let mut connection =
-                Connection::secure(authority.connect(site.at(SECURE), name, None).await).await?;
+            let mut connection = authority.http2(site.at(SECURE), name, None).await?;
             connection.send(get(&format!("{name}/")), "").await.filter(|got| got.code == 200)
         };
         let seen = eventually(name, attempt).await.pod;

@@ -16,7 +16,7 @@ fn authorities(name: &str) -> Value {
 /// A connection for a server name, once that is served with a certificate of the CA.
 async fn connected(site: &Site, authority: &Authority, name: &str, own: Option<&Issued>) -> Connection {
     let attempt = async || {
-        let mut connection = Connection::secure(authority.connect(site.at(SECURE), name, own).await).await?;
+        let mut connection = authority.http2(site.at(SECURE), name, own).await?;
         (connection.code(&format!("{name}/")).await? == 200).then_some(connection)
     };
     eventually(name, attempt).await
@@ -24,9 +24,7 @@ async fn connected(site: &Site, authority: &Authority, name: &str, own: Option<&
 
 #[tokio::test]
 async fn the_certificate_of_an_ingress_changes_while_clients_ask() {
-    let site = Site::start().await;
-    site.pod("web").await;
-    site.ingress("web", "a.io/", "web", &[]).await;
+    let site = Site::with_ingress(&[]).await;
     site.until("a.io/", 200).await;
     let mut connections = Vec::new();
     for authority in ["old", "new"].map(Authority::new) {
@@ -105,9 +103,7 @@ async fn clients_need_a_certificate_of_the_authorities_of_today() {
     .await;
     let mut of_ann = connected(&site, &servers, "a.io", Some(&ann)).await;
     for own in [None, Some(&bob)] {
-        if let Some(mut connection) =
-            Connection::secure(servers.connect(site.at(SECURE), "a.io", own).await).await
-        {
+        if let Some(mut connection) = servers.http2(site.at(SECURE), "a.io", own).await {
             assert_eq!(connection.code("a.io/").await, None);
         }
     }
