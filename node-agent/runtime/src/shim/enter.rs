@@ -18,7 +18,7 @@ use std::fs::File;
 use std::io::{Read, Write};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use rustix::thread::ThreadNameSpaceType;
 use serde::{Deserialize, Serialize};
@@ -30,7 +30,7 @@ use crate::error::{Error, Result};
 use crate::seccomp::Filter;
 use crate::sys::cgroup::Layout;
 use crate::sys::namespaces::Users;
-use crate::sys::{ONE_THREAD, files, sockets};
+use crate::sys::{self, files, sockets};
 
 /// What the helper is told, in a file that only root can read.
 #[derive(Debug, Serialize, Deserialize)]
@@ -79,8 +79,7 @@ impl Helper {
         document: PathBuf,
         streams: Option<[OwnedFd; 3]>,
     ) -> Result<Self> {
-        let (program, arguments) =
-            command.split_first().ok_or_else(|| Error::Invalid("the shim's command is empty".into()))?;
+        let mut command = sys::helper(command, "enter")?;
         files::write_json(&document, entry)?;
         let (read, write) = pipe()?;
         // A number could be that of another process by the time it is looked at.
@@ -94,13 +93,9 @@ impl Helper {
             || [Stdio::null(), Stdio::null(), Stdio::null()],
             |streams| streams.map(Stdio::from),
         );
-        let started = Command::new(program)
-            .args(arguments)
-            .arg("enter")
+        let started = command
             .arg(&document)
             .args([&write, &container].map(|descriptor| descriptor.as_raw_fd().to_string()))
-            .env_clear()
-            .envs(ONE_THREAD)
             .stdin(stdin)
             .stdout(stdout)
             .stderr(stderr)

@@ -26,7 +26,7 @@ use rustix::mount::{MountFlags, MountPropagationFlags, UnmountFlags};
 use super::process::{close_all_but, drop_all_rights};
 use crate::error::{Error, Result};
 use crate::seccomp::{Filter, Profile};
-use crate::sys::{ONE_THREAD, mounts};
+use crate::sys::{self, ONE_THREAD, mounts};
 
 /// Starts one in a new process namespace, as a child of this process, and returns its id on the host. `command` is
 /// what becomes a shim. The namespace's `/proc` is mounted at `procfs`, while nobody else is there to see who does it.
@@ -34,14 +34,9 @@ use crate::sys::{ONE_THREAD, mounts};
 /// A process cannot enter a new process namespace, only its children can; so a helper makes the namespace, starts
 /// the pause process and ends, and the orphan comes to us.
 pub fn start(command: &[String], procfs: &Path) -> Result<i32> {
-    let program = command.first().ok_or_else(|| Error::Invalid("the shim's command is empty".into()))?;
-    let output = Command::new(program)
-        .args(&command[1..])
-        .arg("pause-in-new-namespace")
+    let output = sys::helper(command, "pause-in-new-namespace")?
         .arg(procfs)
         .args(command)
-        .env_clear()
-        .envs(ONE_THREAD)
         .stdin(Stdio::null())
         .output()
         .map_err(Error::system("starting the pause process"))?;

@@ -6,27 +6,21 @@
 use std::fs::File;
 use std::os::fd::AsFd;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use rustix::io::Errno;
 use rustix::mount::{MoveMountFlags, OpenTreeFlags};
 use rustix::thread::LinkNameSpaceType;
 
 use crate::error::{Error, Result};
-use crate::sys::ONE_THREAD;
+use crate::sys;
 
 /// Shows at `target` the `/proc` of a container, by any of its processes. `command` becomes a shim.
 pub fn show(command: &[String], pid: &str, target: &Path) -> Result<()> {
     std::fs::create_dir_all(target).map_err(Error::file("creating", target))?;
-    let (program, arguments) =
-        command.split_first().ok_or_else(|| Error::Invalid("the shim's command is empty".into()))?;
-    let output = Command::new(program)
-        .args(arguments)
-        .arg("show-proc")
+    let output = sys::helper(command, "show-proc")?
         .arg(pid)
         .arg(target)
-        .env_clear()
-        .envs(ONE_THREAD)
         .stdin(Stdio::null())
         .output()
         .map_err(Error::system("starting a process for /proc"))?;

@@ -20,3 +20,12 @@ pub async fn blocking<T: Send + 'static>(
         .await
         .map_err(|_| crate::Error::State("a blocking task panicked".into()))?
 }
+
+/// The command that runs the shim binary as the single-threaded helper process `role`.
+pub fn helper(shim: &[String], role: &str) -> crate::Result<std::process::Command> {
+    let (program, arguments) =
+        shim.split_first().ok_or_else(|| crate::Error::Invalid("the shim's command is empty".into()))?;
+    let mut command = std::process::Command::new(program);
+    command.args(arguments).arg(role).env_clear().envs(ONE_THREAD);
+    Ok(command)
+}

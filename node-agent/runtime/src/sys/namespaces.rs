@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use nix::sched::CloneFlags;
 use rustix::process::{Gid, Uid};
@@ -110,13 +110,7 @@ impl Pins {
     }
 
     fn create_with_users(&self, plan: &Plan, ids: Ids, command: &[String]) -> Result<()> {
-        let (program, arguments) =
-            command.split_first().ok_or_else(|| Error::Invalid("the shim's command is empty".into()))?;
-        let mut helper = Command::new(program)
-            .args(arguments)
-            .arg("make-namespaces")
-            .env_clear()
-            .envs(super::ONE_THREAD)
+        let mut helper = super::helper(command, "make-namespaces")?
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
