@@ -464,16 +464,7 @@ mod tests {
     fn a_container_that_has_ended_does_not_run_again_by_late_news() {
         let (config, record) = Default::default();
         let container = container_of("c".into(), "s".into(), config, record, PathBuf::new());
-        let state = |phase| State {
-            id: "c".into(),
-            phase,
-            pid: 7,
-            started_ns: 0,
-            finished_ns: 0,
-            exit_code: 0,
-            oom_killed: false,
-            start_error: None,
-        };
+        let state = |phase| State::new("c".into(), phase, 7);
         let heard = [Phase::Created, Phase::Exited, Phase::Running, Phase::Exited];
         assert_eq!(heard.map(|phase| container.learn(state(phase))), [true, true, false, false]);
         assert_eq!(container.phase(), Some(Phase::Exited));

@@ -10,11 +10,8 @@ use super::record::{self, ContainerRecord, SandboxRecord};
 use super::sandbox::{Sandbox, port_mappings};
 use super::{Runtime, now_ns};
 use crate::error::Result;
-use crate::shim::protocol::{Phase, State};
+use crate::shim::protocol::{Phase, State, UNKNOWN_EXIT_CODE};
 use crate::sys::{files, mounts};
-
-/// Exit code of a container whose end nobody saw, as containerd reports it.
-const UNKNOWN_EXIT_CODE: i32 = 255;
 
 impl Runtime {
     /// Reads the records and takes up every sandbox where it is.
@@ -95,14 +92,8 @@ impl Runtime {
         let container = container_of(id.clone(), sandbox.id.clone(), config, record, directory);
         // One that a power cut left empty is of a container that has ended; a shim that lives says otherwise.
         let state = files::read_json(&state_path).unwrap_or_else(|_| State {
-            id: id.clone(),
-            phase: Phase::Exited,
-            pid: 0,
-            started_ns: 0,
-            finished_ns: 0,
             exit_code: UNKNOWN_EXIT_CODE,
-            oom_killed: false,
-            start_error: None,
+            ..State::new(id.clone(), Phase::Exited, 0)
         });
         container.state.send_replace(Some(state));
         *container.resources.lock() = record::load_resources(&container.directory);

@@ -48,7 +48,7 @@ use crate::shim::template::Template;
 use crate::spec::Available;
 use crate::streaming::{self, Backend, Streaming};
 use crate::sys::cgroup::Layout;
-use crate::sys::{blocking, files, sockets};
+use crate::sys::{blocking, files, now_ns, sockets};
 use container::Container;
 use sandbox::Sandbox;
 
@@ -295,8 +295,4 @@ fn by_id<T: Clone>(all: &BTreeMap<String, T>, id: &str) -> Option<T> {
 /// A fresh id: 64 hexadecimal digits, as other runtimes have.
 fn new_id() -> String {
     format!("{}{}", uuid::Uuid::new_v4().simple(), uuid::Uuid::new_v4().simple())
-}
-
-fn now_ns() -> i64 {
-    i64::try_from(jiff::Timestamp::now().as_nanosecond()).unwrap_or(i64::MAX)
 }

@@ -18,19 +18,15 @@ use super::answer::Answer;
 use super::first::{First, Plan};
 use super::io::Stream;
 use super::log::{Log, Source};
-use super::protocol::{Create, Frame, Kind, Phase, State};
+use super::protocol::{Create, Frame, Kind, Phase, State, UNKNOWN_EXIT_CODE};
 use super::root_guard::RootGuard;
 use super::stdio::Stdio;
 use super::users::Owner;
-use super::{Shim, anonymous_volumes, now_ns, procfs};
+use super::{Shim, anonymous_volumes, procfs};
 use crate::error::{Error, Result, chain};
 use crate::limits::{ATTACH_QUEUE_FRAMES_MAX, EXEC_START_TIMEOUT, KILL_TIMEOUT, OUTPUT_DRAIN_TIMEOUT};
 use crate::seccomp::Filter;
-use crate::sys::files;
-use crate::sys::mounts;
-
-/// Exit code of a process whose end nobody saw.
-const LOST: i32 = 255;
+use crate::sys::{files, mounts, now_ns};
 
 /// Bytes read from a pipe at once: its usual capacity.
 const READ_BYTES: usize = 64 << 10;
@@ -242,16 +238,7 @@ impl Shim {
             library.pid().ok_or_else(|| Error::Shim("the container has no first process".into()))?.as_raw();
         let process = self.hold(pid).ok_or_else(|| Error::Shim("the first process is gone".into()))?;
         adjust_oom_score(pid, wish.oom_score_adj);
-        let state = State {
-            id: wish.id.clone(),
-            phase: Phase::Created,
-            pid,
-            started_ns: 0,
-            finished_ns: 0,
-            exit_code: 0,
-            oom_killed: false,
-            start_error: None,
-        };
+        let state = State::new(wish.id.clone(), Phase::Created, pid);
         let container = Rc::new(Container {
             state: RefCell::new(state),
             process: RefCell::new(Rc::new(process)),
@@ -321,7 +308,7 @@ impl Shim {
         if answer == Answer::Nothing && container.is_becoming_program.get() {
             self.begin(container, container.state().pid);
         }
-        let exit_code = exit.await.unwrap_or(LOST);
+        let exit_code = exit.await.unwrap_or(UNKNOWN_EXIT_CODE);
         match answer {
             // It has become our child with the end of the library's process.
             Answer::Successor(pid) if self.is_child(pid) => {
@@ -330,7 +317,7 @@ impl Shim {
                 }
                 let exit = self.exit_of(pid);
                 self.begin(container, pid);
-                (exit.await.unwrap_or(LOST), None)
+                (exit.await.unwrap_or(UNKNOWN_EXIT_CODE), None)
             }
             Answer::Successor(_) | Answer::Nothing => (exit_code, None),
             Answer::Failed(why) => (exit_code, Some(format!("unable to start container process: {why}"))),

@@ -48,18 +48,6 @@ pub struct Entry {
     pub users: Option<Users>,
 }
 
-impl Entry {
-    /// What to run, as whom, in which cgroup.
-    pub fn new(
-        process: serde_json::Value,
-        cgroup: String,
-        filter: Option<Filter>,
-        users: Option<Users>,
-    ) -> Self {
-        Self { cgroup, terminal: None, process, filter, users }
-    }
-}
-
 /// Longest message of the helper: a number, or a reason.
 const MESSAGE_BYTES_MAX: u64 = 16 << 10;
 

@@ -13,14 +13,11 @@ use super::container::{Container, adjust_oom_score};
 use super::enter::{Entry, Helper};
 use super::io::{Stream, receive_terminal};
 use super::log::Source;
-use super::protocol::{Exec, Kind, Phase, receive_frame, send_frame};
+use super::protocol::{Exec, Kind, Phase, UNKNOWN_EXIT_CODE, receive_frame, send_frame};
 use super::stdio::{Ends, Stdio};
 use crate::error::{Error, Result};
 use crate::limits::{EXEC_START_TIMEOUT, OUTPUT_DRAIN_TIMEOUT, STREAM_FRAME_BYTES_MAX};
 use crate::sys::files;
-
-/// Exit code of a process whose end nobody saw.
-const LOST: i32 = 255;
 
 /// A process that an exec started.
 pub struct Running {
@@ -46,8 +43,9 @@ impl Shim {
             Stdio::Terminal { path, listener } => (None, Some((path, listener)), None),
         };
         let cgroup = container.wish.cgroup.clone();
-        let mut entry = Entry::new(wish.process, cgroup, container.filter.clone(), self.config.users.clone());
-        entry.terminal = socket.as_ref().map(|(path, _)| path.clone());
+        let (filter, users) = (container.filter.clone(), self.config.users.clone());
+        let terminal = socket.as_ref().map(|(path, _)| path.clone());
+        let entry = Entry { cgroup, terminal, process: wish.process, filter, users };
         let _starting = self.begin_start();
         let started = self.enter(&container.process(), &entry, file("json"), streams).await;
         let terminal = socket.map(|(path, listener)| {
@@ -117,7 +115,7 @@ impl Running {
             let mut exit = exit;
             let code = tokio::select! {
                 code = &mut exit => code,
-                _ = &mut outputs => return exit.await.unwrap_or(LOST),
+                _ = &mut outputs => return exit.await.unwrap_or(UNKNOWN_EXIT_CODE),
             };
             // What it started in the background may hold the pipes. But a client that is slow to read gets all of it.
             while tokio::time::timeout(OUTPUT_DRAIN_TIMEOUT, &mut outputs).await.is_err() {
@@ -125,7 +123,7 @@ impl Running {
                     break;
                 }
             }
-            code.unwrap_or(LOST)
+            code.unwrap_or(UNKNOWN_EXIT_CODE)
         };
         tokio::select! {
             code = code => {

@@ -276,8 +276,3 @@ impl Shim {
         }
     }
 }
-
-/// Nanoseconds since 1970.
-fn now_ns() -> i64 {
-    i64::try_from(jiff::Timestamp::now().as_nanosecond()).unwrap_or(i64::MAX)
-}

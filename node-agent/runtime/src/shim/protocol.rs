@@ -172,6 +172,9 @@ pub enum Reply {
 /// What shims can do, as a number that grows: they live as long as their pods, so older ones are still there after an upgrade.
 pub const VERSION: u32 = 1;
 
+/// The exit code of a process whose termination was not observed, as containerd reports it.
+pub const UNKNOWN_EXIT_CODE: i32 = 255;
+
 /// A shim and its containers.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Description {
@@ -216,6 +219,22 @@ pub struct State {
     /// Why its program could not be run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start_error: Option<String>,
+}
+
+impl State {
+    /// A state without timestamps or an exit status.
+    pub fn new(id: String, phase: Phase, pid: i32) -> Self {
+        Self {
+            id,
+            phase,
+            pid,
+            started_ns: 0,
+            finished_ns: 0,
+            exit_code: 0,
+            oom_killed: false,
+            start_error: None,
+        }
+    }
 }
 
 /// What a frame carries.

@@ -29,3 +29,8 @@ pub fn helper(shim: &[String], role: &str) -> crate::Result<std::process::Comman
     command.args(arguments).arg(role).env_clear().envs(ONE_THREAD);
     Ok(command)
 }
+
+/// Nanoseconds since the Unix epoch, as CRI expects them.
+pub fn now_ns() -> i64 {
+    i64::try_from(jiff::Timestamp::now().as_nanosecond()).unwrap_or(i64::MAX)
+}
