@@ -40,7 +40,8 @@ pub fn unpack(archive: impl Read, directory: &Path) -> Result<Unpacked> {
     let failed = |source| Error::File { action: "unpacking a layer into", path: directory.into(), source };
     let budget = Budget::default();
     let packed = Metered { inner: archive, bytes: &budget.packed };
-    let mut reader = Hashing::new(decompress(packed).map_err(failed)?, &budget);
+    let inner = decompress(packed).map_err(failed)?;
+    let mut reader = Hashing { inner, hash: Sha256::new(), bytes: 0, budget: &budget };
     let root = rustix::fs::open(directory, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())
         .map_err(|error| failed(error.into()))?;
     let layer = Layer { root, budget: &budget };
@@ -56,7 +57,7 @@ pub fn unpack(archive: impl Read, directory: &Path) -> Result<Unpacked> {
     }
     // What follows the closing blocks still belongs to the hashed bytes.
     io::copy(&mut reader, &mut io::sink()).map_err(failed)?;
-    Ok(reader.finish())
+    Ok(Unpacked { diff_id: format!("sha256:{:x}", reader.hash.finalize()), bytes: reader.bytes })
 }
 
 fn named(entry: &Entry<'_, impl Read>, error: io::Error) -> io::Error {
@@ -170,16 +171,6 @@ struct Hashing<'a, R> {
     hash: Sha256,
     bytes: u64,
     budget: &'a Budget,
-}
-
-impl<'a, R: Read> Hashing<'a, R> {
-    fn new(inner: R, budget: &'a Budget) -> Self {
-        Self { inner, hash: Sha256::new(), bytes: 0, budget }
-    }
-
-    fn finish(self) -> Unpacked {
-        Unpacked { diff_id: format!("sha256:{:x}", self.hash.finalize()), bytes: self.bytes }
-    }
 }
 
 impl<R: Read> Read for Hashing<'_, R> {

@@ -12,13 +12,10 @@ pub struct Profile {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub default_errno_ret: Option<u32>,
     /// Architectures besides the machine's own, such as `SCMP_ARCH_X86`.
-    #[serde(default)]
     pub architectures: Option<Vec<String>>,
     /// Flags of the kernel's call, such as `SECCOMP_FILTER_FLAG_LOG`.
-    #[serde(default)]
     pub flags: Option<Vec<String>>,
     /// The rules.
-    #[serde(default)]
     pub syscalls: Option<Vec<Rule>>,
 }
 
@@ -34,7 +31,6 @@ pub struct Rule {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub errno_ret: Option<u32>,
     /// Only if all of these hold. Several about the same argument are alternatives.
-    #[serde(default)]
     pub args: Option<Vec<Condition>>,
 }
 

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::LazyLock;
 
 /// An architecture whose programs the kernel runs.
+/// The variants are in the order of the columns of `data/syscalls.txt`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Architecture {
     /// 64-bit x86.
@@ -43,15 +44,6 @@ impl Architecture {
             Self::Arm => "SCMP_ARCH_ARM",
         }
     }
-
-    fn column(self) -> usize {
-        match self {
-            Self::X86_64 => 0,
-            Self::X86 => 1,
-            Self::Aarch64 => 2,
-            Self::Arm => 3,
-        }
-    }
 }
 
 type Table = HashMap<&'static str, [Option<u32>; 4]>;
@@ -69,12 +61,12 @@ static TABLE: LazyLock<Table> = LazyLock::new(|| {
 
 /// The number of a call; `None` where there is no such call.
 pub fn number(architecture: Architecture, name: &str) -> Option<u32> {
-    TABLE.get(name)?[architecture.column()]
+    TABLE.get(name)?[architecture as usize]
 }
 
 /// Numbers from here on belong to calls that are newer than this table. ARM has some of its own far above.
 pub fn newer(architecture: Architecture) -> u32 {
     const PRIVATE_TO_ARM: u32 = 0x0f_0000;
-    let all = TABLE.values().filter_map(|row| row[architecture.column()]);
+    let all = TABLE.values().filter_map(|row| row[architecture as usize]);
     all.filter(|number| *number < PRIVATE_TO_ARM).max().map_or(0, |last| last + 1)
 }

@@ -115,19 +115,16 @@ impl Runtime {
         let directory = sandbox.directory.join("containers").join(&id);
         let (runtime, parent, path) = (self.clone(), sandbox.clone(), directory.clone());
         let made = blocking(move || runtime.prepare(id, &parent, config, &image, path)).await;
-        let container = match made {
-            Ok((container, wish)) => match sandbox.shim.command(&Request::Create(Box::new(wish))).await {
-                Ok(()) => container,
-                Err(error) => {
-                    files::remove_all(&directory)?;
-                    return Err(error);
-                }
-            },
-            Err(error) => {
-                files::remove_all(&directory)?;
-                return Err(error);
+        let created = match made {
+            Ok((container, wish)) => {
+                sandbox.shim.command(&Request::Create(Box::new(wish))).await.map(|()| container)
             }
+            Err(error) => Err(error),
         };
+        if created.is_err() {
+            files::remove_all(&directory)?;
+        }
+        let container = created?;
         let state: State = files::read_json(&directory.join("state.json"))?;
         container.state.send_replace(Some(state));
         name.keep();

@@ -76,11 +76,7 @@ impl Overlay {
             MountFlags::empty(),
             Some(&*cstring(options)?),
         )
-        .map_err(|error| Error::File {
-            action: "mounting the overlay at",
-            path: self.target.clone(),
-            source: error.into(),
-        })
+        .map_err(|error| Error::file("mounting the overlay at", &self.target)(error.into()))
     }
 }
 
