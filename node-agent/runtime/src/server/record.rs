@@ -122,7 +122,5 @@ pub fn load<C: Message + Default, R: DeserializeOwned>(directory: &Path) -> Resu
 
 /// Names of the sub-directories of a directory; none if it does not exist.
 pub fn children(directory: &Path) -> Vec<String> {
-    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-    let directories = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
-    directories.filter_map(|entry| entry.file_name().into_string().ok()).collect()
+    files::subdirectories(directory).filter_map(|path| Some(path.file_name()?.to_str()?.into())).collect()
 }

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use proto::cri::LinuxContainerResources as Resources;
 
+use super::files::subdirectories;
 use crate::error::{Error, Result};
 
 /// How control groups are mounted on this machine.
@@ -301,18 +302,8 @@ fn settings_unified(resources: &Resources) -> Vec<Setting> {
         let limit = resources.memory_limit_in_bytes;
         all.push(("memory", "memory.max".into(), if limit < 0 { "max".into() } else { limit.to_string() }));
     }
-    if !resources.cpuset_cpus.is_empty() {
-        all.push(("cpuset", "cpuset.cpus".into(), resources.cpuset_cpus.clone()));
-    }
-    if !resources.cpuset_mems.is_empty() {
-        all.push(("cpuset", "cpuset.mems".into(), resources.cpuset_mems.clone()));
-    }
-    for limit in &resources.hugepage_limits {
-        // With a limit of reservations, `mmap` fails where the program would otherwise be killed later.
-        for file in ["max", "rsvd.max"] {
-            all.push(("hugetlb", format!("hugetlb.{}.{file}", limit.page_size), limit.limit.to_string()));
-        }
-    }
+    // With a limit of reservations, `mmap` fails where the program would otherwise be killed later.
+    add_cpuset_and_hugetlb(&mut all, resources, ["max", "rsvd.max"]);
     for (file, value) in &resources.unified {
         if !file.contains('/') {
             all.push(("unified", file.clone(), value.clone()));
@@ -335,22 +326,26 @@ fn settings_per_controller(resources: &Resources) -> Vec<Setting> {
     if resources.memory_limit_in_bytes != 0 {
         all.push(("memory", "memory.limit_in_bytes".into(), resources.memory_limit_in_bytes.to_string()));
     }
-    if !resources.cpuset_cpus.is_empty() {
-        all.push(("cpuset", "cpuset.cpus".into(), resources.cpuset_cpus.clone()));
-    }
-    if !resources.cpuset_mems.is_empty() {
-        all.push(("cpuset", "cpuset.mems".into(), resources.cpuset_mems.clone()));
-    }
-    for limit in &resources.hugepage_limits {
-        for file in ["limit_in_bytes", "rsvd.limit_in_bytes"] {
-            all.push(("hugetlb", format!("hugetlb.{}.{file}", limit.page_size), limit.limit.to_string()));
-        }
-    }
+    add_cpuset_and_hugetlb(&mut all, resources, ["limit_in_bytes", "rsvd.limit_in_bytes"]);
     // Has the same name in both versions, and no field of its own in CRI.
     if let Some(processes) = resources.unified.get(PROCESSES_MAX) {
         all.push(("pids", PROCESSES_MAX.into(), processes.clone()));
     }
     all
+}
+
+/// These differ between the layouts only in the suffixes of the hugetlb files.
+fn add_cpuset_and_hugetlb(all: &mut Vec<Setting>, resources: &Resources, suffixes: [&str; 2]) {
+    for (file, value) in [("cpuset.cpus", &resources.cpuset_cpus), ("cpuset.mems", &resources.cpuset_mems)] {
+        if !value.is_empty() {
+            all.push(("cpuset", file.into(), value.clone()));
+        }
+    }
+    for limit in &resources.hugepage_limits {
+        for suffix in suffixes {
+            all.push(("hugetlb", format!("hugetlb.{}.{suffix}", limit.page_size), limit.limit.to_string()));
+        }
+    }
 }
 
 fn create_unified(root: &Path, group: &str) -> Result<()> {
@@ -405,20 +400,16 @@ fn remove_tree(directory: &Path) -> Result<()> {
 fn thaw_tree(directory: &Path) {
     // There is no such file at the root, and none where nothing can be frozen.
     let _ = fs::write(directory.join("freezer.state"), "THAWED");
-    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
-        if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-            thaw_tree(&entry.path());
-        }
+    for child in subdirectories(directory) {
+        thaw_tree(&child);
     }
 }
 
 fn collect_processes(directory: &Path, pids: &mut Vec<u32>) {
     let text = fs::read_to_string(directory.join("cgroup.procs")).unwrap_or_default();
     pids.extend(text.lines().filter_map(|line| line.parse::<u32>().ok()));
-    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
-        if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-            collect_processes(&entry.path(), pids);
-        }
+    for child in subdirectories(directory) {
+        collect_processes(&child, pids);
     }
 }
 
