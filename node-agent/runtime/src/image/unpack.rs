@@ -22,6 +22,7 @@ use tar::{Archive, Entry, EntryType};
 
 use crate::error::{Error, Result};
 use crate::limits;
+use crate::sys::files::fd_path;
 
 /// Bytes looked at to tell how an archive is compressed.
 const MAGIC_BYTES: usize = 4;
@@ -338,16 +339,9 @@ fn remove(parent: &OwnedFd, name: &Name) -> io::Result<()> {
     match rustix::fs::unlinkat(parent, name.as_path(), AtFlags::empty()) {
         Ok(()) | Err(rustix::io::Errno::NOENT) => Ok(()),
         // A directory that becomes a file. It was made by this same archive, so it holds little.
-        Err(rustix::io::Errno::ISDIR) => remove_tree(parent, name),
+        Err(rustix::io::Errno::ISDIR) => std::fs::remove_dir_all(fd_path(parent).join(name.as_path())),
         Err(error) => Err(error.into()),
     }
-}
-
-fn remove_tree(parent: &OwnedFd, name: &Name) -> io::Result<()> {
-    use std::os::fd::AsRawFd;
-    std::fs::remove_dir_all(
-        PathBuf::from(format!("/proc/self/fd/{}", parent.as_raw_fd())).join(name.as_path()),
-    )
 }
 
 fn replace_unless_directory(parent: &OwnedFd, name: &Name) -> io::Result<()> {
@@ -365,8 +359,7 @@ fn whiteout(parent: &OwnedFd, name: &Name) -> io::Result<()> {
 }
 
 fn set_opaque(directory: &OwnedFd) -> io::Result<()> {
-    use std::os::fd::AsRawFd;
-    let path = format!("/proc/self/fd/{}/.", directory.as_raw_fd());
+    let path = fd_path(directory).join(".");
     Ok(rustix::fs::setxattr(path, "trusted.overlay.opaque", b"y", XattrFlags::empty())?)
 }
 
@@ -389,9 +382,8 @@ fn touch(parent: &OwnedFd, name: &Name, seconds: i64) -> io::Result<()> {
 
 /// File capabilities and user attributes. `trusted.*` is ours alone: an archive that sets it could forge whiteouts.
 fn set_xattrs(parent: &OwnedFd, name: &Path, entry: &mut Entry<'_, impl Read>) -> io::Result<()> {
-    use std::os::fd::AsRawFd;
     let Some(extensions) = entry.pax_extensions()? else { return Ok(()) };
-    let path = PathBuf::from(format!("/proc/self/fd/{}", parent.as_raw_fd())).join(name);
+    let path = fd_path(parent).join(name);
     for extension in extensions {
         let extension = extension?;
         let Some(key) = extension.key().ok().and_then(|key| key.strip_prefix("SCHILY.xattr.")) else {

@@ -2,7 +2,7 @@
 //! through links.
 
 use std::ffi::CString;
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::path::Path;
 
 use rustix::fs::{Dir, FileType, Mode, OFlags, XattrFlags};
@@ -10,6 +10,7 @@ use rustix::io::Errno;
 
 use crate::error::{Error, Result};
 use crate::limits::RELABEL_DEPTH_MAX;
+use crate::sys::files::fd_path;
 
 /// The attribute of a file in which the kernel keeps its label.
 const ATTRIBUTE: &str = "security.selinux";
@@ -32,7 +33,7 @@ fn set_attribute(path: &Path, name: &str, value: &str) -> Result<()> {
     let labelled = rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).and_then(|top| {
         // The top gets its label last, so it tells whether an earlier container has done all the work.
         let mut present = [0; 256];
-        let length = rustix::fs::getxattr(by_descriptor(&top), name, &mut present).unwrap_or(0);
+        let length = rustix::fs::getxattr(fd_path(&top), name, &mut present).unwrap_or(0);
         if present[..length].strip_suffix(&[0]).unwrap_or(&present[..length]) == value.as_bytes() {
             return Ok(());
         }
@@ -67,7 +68,7 @@ impl Walk<'_> {
                 }
             }
         }
-        rustix::fs::setxattr(by_descriptor(file), self.name, self.value.as_bytes(), XattrFlags::empty())
+        rustix::fs::setxattr(fd_path(file), self.name, self.value.as_bytes(), XattrFlags::empty())
     }
 }
 
@@ -78,11 +79,6 @@ fn entries(folder: &OwnedFd) -> rustix::io::Result<Vec<CString>> {
         all.map(|entry| Ok(entry?.file_name().to_owned())).collect::<rustix::io::Result<Vec<_>>>()?;
     names.retain(|name| !matches!(name.as_bytes(), b"." | b".."));
     Ok(names)
-}
-
-/// A path to exactly what is open, also if that is a link.
-fn by_descriptor(file: &OwnedFd) -> String {
-    format!("/proc/self/fd/{}", file.as_raw_fd())
 }
 
 #[cfg(test)]

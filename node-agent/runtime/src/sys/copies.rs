@@ -77,7 +77,7 @@ impl Copy {
 
     /// A path by which this process and its children can open it, as long as it is there.
     pub fn path(&self) -> PathBuf {
-        PathBuf::from(format!("/proc/self/fd/{}", self.0.as_raw_fd()))
+        super::files::fd_path(&self.0)
     }
 
     /// Puts it somewhere.

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io;
-use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
@@ -11,6 +11,7 @@ use rustix::mount::{MountFlags, MountPropagationFlags, UnmountFlags};
 use serde::{Deserialize, Serialize};
 
 use super::copies::Copy;
+use super::files::fd_path;
 use super::namespaces::Users;
 use crate::error::{Error, Result};
 
@@ -102,7 +103,7 @@ impl ImageVolume {
         } else {
             fs::File::create(&self.place).map_err(Error::file("creating", &self.place))?;
         }
-        bind(Path::new(&format!("/proc/self/fd/{}", part.as_raw_fd())), &self.place)
+        bind(&fd_path(&part), &self.place)
     }
 }
 
@@ -260,8 +261,6 @@ fn unescape(field: &[u8]) -> PathBuf {
 
 #[cfg(test)]
 mod tests {
-    use std::io::Read;
-
     use super::*;
 
     #[test]
@@ -285,10 +284,7 @@ mod tests {
         for (link, target) in [("absolute", "/etc"), ("above", "../../../../etc")] {
             std::os::unix::fs::symlink(target, image.path().join(link)).unwrap();
             let found = open_inside(image.path(), &format!("{link}/passwd")).unwrap();
-            let mut text = String::new();
-            let path = format!("/proc/self/fd/{}", found.as_raw_fd());
-            fs::File::open(path).unwrap().read_to_string(&mut text).unwrap();
-            assert_eq!(text, "theirs", "{link}");
+            assert_eq!(fs::read_to_string(fd_path(&found)).unwrap(), "theirs", "{link}");
         }
         assert!(open_inside(image.path(), "").is_ok());
         assert!(open_inside(image.path(), "none").is_err());

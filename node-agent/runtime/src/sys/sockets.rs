@@ -1,7 +1,6 @@
 //! Unix sockets at any path. The kernel takes 107 bytes; longer paths go through an open directory in `/proc`.
 
 use std::fs::{File, Permissions};
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
@@ -20,7 +19,7 @@ fn short(path: &Path) -> std::io::Result<(PathBuf, Option<File>)> {
         return Err(std::io::ErrorKind::InvalidInput.into());
     };
     let directory = File::open(parent)?;
-    Ok((PathBuf::from(format!("/proc/self/fd/{}", directory.as_raw_fd())).join(name), Some(directory)))
+    Ok((super::files::fd_path(&directory).join(name), Some(directory)))
 }
 
 /// Binds a socket, replacing a dead one. Only its owner can connect. The listener does not block.
