@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use proto::cri::*;
 
-use crate::support::{IMAGE, PATIENCE, on_a_node, run, shell, strings};
+use crate::support::{IMAGE, PATIENCE, host_mount, on_a_node, run, sandbox_with, shell, strings, with};
 
 #[test]
 fn a_container_lives_its_life_through_cri() {
@@ -12,8 +12,7 @@ fn a_container_lives_its_life_through_cri() {
         let images = node.images.list_images(ListImagesRequest::default()).await.unwrap().into_inner().images;
         assert_eq!(images[0].repo_tags, [IMAGE], "the images directory was imported");
 
-        let sandbox = node.pod("life");
-        let pod = node.run_pod(&sandbox).await;
+        let pod = node.run_pod(&node.pod("life")).await;
         let mut config = shell(
             "main",
             "echo out $GREETING; echo err >&2; trap 'echo bye; exit 7' TERM; while :; do sleep 0.1; done",
@@ -23,12 +22,7 @@ fn a_container_lives_its_life_through_cri() {
         let data = node.path("data");
         std::fs::create_dir(&data).unwrap();
         std::fs::write(data.join("file"), "from the host").unwrap();
-        config.mounts = vec![Mount {
-            container_path: "/data".into(),
-            host_path: data.display().to_string(),
-            readonly: true,
-            ..Mount::default()
-        }];
+        config.mounts = vec![Mount { readonly: true, ..host_mount("/data", &data) }];
         let resources = LinuxContainerResources {
             memory_limit_in_bytes: 64 << 20,
             cpu_shares: 512,
@@ -38,7 +32,7 @@ fn a_container_lives_its_life_through_cri() {
             ..LinuxContainerResources::default()
         };
         config.linux = Some(LinuxContainerConfig { resources: Some(resources), security_context: None });
-        let id = node.create(&pod, &sandbox, config).await;
+        let id = node.create(&pod, config).await;
         assert_eq!(node.status(&id).await.state, ContainerState::ContainerCreated as i32);
         node.start_container(&id).await;
         assert_eq!(node.status(&id).await.state, ContainerState::ContainerRunning as i32);
@@ -90,21 +84,15 @@ fn a_container_lives_its_life_through_cri() {
 #[test]
 fn killing_the_runtime_stops_no_container() {
     on_a_node("kill", async |node| {
-        let sandbox = node.pod("kill");
-        let pod = node.run_pod(&sandbox).await;
+        let pod = node.run_pod(&node.pod("kill")).await;
         let counter = node
             .run_container(
                 &pod,
-                &sandbox,
                 shell("counter", "i=0; while :; do echo tick $i; i=$((i+1)); sleep 0.05; done"),
             )
             .await;
         let mortal = node
-            .run_container(
-                &pod,
-                &sandbox,
-                shell("mortal", "while [ ! -e /stop ]; do sleep 0.05; done; exit 42"),
-            )
+            .run_container(&pod, shell("mortal", "while [ ! -e /stop ]; do sleep 0.05; done; exit 42"))
             .await;
         let before = node.details(&counter).await["pid"].clone();
         let address = node.addresses(&pod).await;
@@ -127,7 +115,7 @@ fn killing_the_runtime_stops_no_container() {
         assert_eq!(node.status(&mortal).await.exit_code, 42);
 
         // One that ends while no runtime is there is known to the next.
-        let brief = node.run_container(&pod, &sandbox, shell("brief", "sleep 0.3; exit 5")).await;
+        let brief = node.run_container(&pod, shell("brief", "sleep 0.3; exit 5")).await;
         node.kill_and_restart().await;
         assert_eq!(node.wait_exited(&brief).await.exit_code, 5);
         node.remove_pod(&pod).await;
@@ -137,12 +125,9 @@ fn killing_the_runtime_stops_no_container() {
 #[test]
 fn a_lost_shim_is_reported_and_cleaned_up() {
     on_a_node("lost", async |node| {
-        let sandbox = node.pod("lost");
-        let pod = node.run_pod(&sandbox).await;
-        let id = node.run_container(&pod, &sandbox, shell("main", "sleep 1000")).await;
-        let request = PodSandboxStatusRequest { pod_sandbox_id: pod.clone(), verbose: true };
-        let info = node.runtime.pod_sandbox_status(request).await.unwrap().into_inner().info;
-        let shim = serde_json::from_str::<serde_json::Value>(&info["info"]).unwrap()["pid"].as_i64().unwrap();
+        let pod = node.run_pod(&node.pod("lost")).await;
+        let id = node.run_container(&pod, shell("main", "sleep 1000")).await;
+        let shim = node.shim_pid(&pod).await;
         let shim = rustix::process::Pid::from_raw(shim as i32).unwrap();
         rustix::process::kill_process(shim, rustix::process::Signal::KILL).unwrap();
         let status = node.wait_exited(&id).await;
@@ -157,10 +142,7 @@ fn shims_share_a_template_and_outlive_it() {
         let mut pods = Vec::new();
         for name in ["first", "second"] {
             let pod = node.run_pod(&node.pod(name)).await;
-            let request = PodSandboxStatusRequest { pod_sandbox_id: pod.clone(), verbose: true };
-            let info = node.runtime.pod_sandbox_status(request).await.unwrap().into_inner().info;
-            let shim =
-                serde_json::from_str::<serde_json::Value>(&info["info"]).unwrap()["pid"].as_i64().unwrap();
+            let shim = node.shim_pid(&pod).await;
             let read = |file: &str| std::fs::read_to_string(format!("/proc/{shim}/{file}")).unwrap();
             assert!(read("cmdline").ends_with(&format!("{pod}/shim.json\0")), "{:?}", read("cmdline"));
             let parent: i32 = read("stat").split(' ').nth(3).unwrap().parse().unwrap();
@@ -180,7 +162,7 @@ fn shims_share_a_template_and_outlive_it() {
         }
 
         let third = node.run_pod(&node.pod("third")).await;
-        let id = node.run_container(&pods[0].0, &node.pod("first"), shell("main", "exit 5")).await;
+        let id = node.run_container(&pods[0].0, shell("main", "exit 5")).await;
         assert_eq!(node.wait_exited(&id).await.exit_code, 5);
         for pod in [&pods[0].0, &pods[1].0, &third] {
             node.remove_pod(pod).await;
@@ -197,10 +179,10 @@ fn pods_reach_each_other_and_the_node() {
         let (one, two) = (node.run_pod(&first).await, node.run_pod(&second).await);
         let (from, to) = (node.addresses(&one).await, node.addresses(&two).await);
         assert_ne!(from, to);
-        let client = node.run_container(&one, &first, shell("client", "sleep 1000")).await;
+        let client = node.run_container(&one, shell("client", "sleep 1000")).await;
         let mut web = shell("web", "");
         web.command.clear();
-        let server = node.run_container(&two, &second, web).await;
+        let server = node.run_container(&two, web).await;
         assert_eq!(node.exec(&client, &["ping", "-c", "1", "-W", "5", &to]).await.1, 0);
         assert_eq!(node.exec(&client, &["ping", "-c", "1", "-W", "5", "10.77.0.1"]).await.1, 0, "the node");
         node.wait_for_text(&node.path("logs/second/web/0.log"), "listening").await;
@@ -224,24 +206,21 @@ fn pods_reach_each_other_and_the_node() {
 #[test]
 fn pods_share_what_they_are_told_to_share() {
     on_a_node("share", async |node| {
-        let mut sandbox = node.pod("share");
         let options = NamespaceOption { pid: NamespaceMode::Pod.into(), ..NamespaceOption::default() };
-        sandbox.linux.as_mut().unwrap().security_context.as_mut().unwrap().namespace_options =
-            Some(options.clone());
+        let mut sandbox = sandbox_with(node, "share", &options);
         sandbox.linux.as_mut().unwrap().sysctls =
             [("net.ipv4.ip_unprivileged_port_start".into(), "80".into())].into();
         let pod = node.run_pod(&sandbox).await;
-        let with_options = |mut config: ContainerConfig| {
+        let with_options = |config: ContainerConfig| {
             let security = LinuxContainerSecurityContext {
                 namespace_options: Some(options.clone()),
                 run_as_user: Some(Int64Value { value: 1000 }),
                 ..LinuxContainerSecurityContext::default()
             };
-            config.linux = Some(LinuxContainerConfig { resources: None, security_context: Some(security) });
-            config
+            with(config, security)
         };
-        let one = node.run_container(&pod, &sandbox, with_options(shell("one", "sleep 4711"))).await;
-        let two = node.run_container(&pod, &sandbox, with_options(shell("two", "sleep 4712"))).await;
+        let one = node.run_container(&pod, with_options(shell("one", "sleep 4711"))).await;
+        let two = node.run_container(&pod, with_options(shell("two", "sleep 4712"))).await;
         let (processes, _) = node.exec(&two, &["ps", "-o", "user,args"]).await;
         assert!(processes.contains("sleep 4711") && processes.contains("1000"), "{processes}");
         let (value, _) = node.exec(&one, &["cat", "/proc/sys/net/ipv4/ip_unprivileged_port_start"]).await;
@@ -249,26 +228,21 @@ fn pods_share_what_they_are_told_to_share() {
         node.stop_container(&one, 1).await;
         node.remove_pod(&pod).await;
 
-        let mut on_host = node.pod("host");
         let options = NamespaceOption {
             network: NamespaceMode::Node.into(),
             pid: NamespaceMode::Node.into(),
             ipc: NamespaceMode::Node.into(),
             ..NamespaceOption::default()
         };
-        on_host.linux.as_mut().unwrap().security_context.as_mut().unwrap().namespace_options =
-            Some(options.clone());
+        let on_host = sandbox_with(node, "host", &options);
         let pod = node.run_pod(&on_host).await;
-        let mut config = shell("main", "sleep 4713");
-        config.linux = Some(LinuxContainerConfig {
-            resources: None,
-            security_context: Some(LinuxContainerSecurityContext {
-                namespace_options: Some(options),
-                privileged: true,
-                ..LinuxContainerSecurityContext::default()
-            }),
-        });
-        let id = node.run_container(&pod, &on_host, config).await;
+        let security = LinuxContainerSecurityContext {
+            namespace_options: Some(options),
+            privileged: true,
+            ..LinuxContainerSecurityContext::default()
+        };
+        let config = with(shell("main", "sleep 4713"), security);
+        let id = node.run_container(&pod, config).await;
         let (network, _) = node.exec(&id, &["readlink", "/proc/self/ns/net"]).await;
         assert_eq!(network.trim(), std::fs::read_link("/proc/thread-self/ns/net").unwrap().to_str().unwrap());
         assert!(node.exec(&id, &["ps", "-o", "args"]).await.0.contains("kontiki-cri serve"));
@@ -279,13 +253,12 @@ fn pods_share_what_they_are_told_to_share() {
 #[test]
 fn running_out_of_memory_has_a_reason() {
     on_a_node("oom", async |node| {
-        let sandbox = node.pod("oom");
-        let pod = node.run_pod(&sandbox).await;
+        let pod = node.run_pod(&node.pod("oom")).await;
         let mut config = shell("main", "x=0123456789; while :; do x=$x$x; done");
         let resources =
             LinuxContainerResources { memory_limit_in_bytes: 16 << 20, ..LinuxContainerResources::default() };
         config.linux = Some(LinuxContainerConfig { resources: Some(resources), security_context: None });
-        let id = node.run_container(&pod, &sandbox, config).await;
+        let id = node.run_container(&pod, config).await;
         let status = node.wait_exited(&id).await;
         assert_eq!((status.exit_code, status.reason.as_str()), (137, "OOMKilled"));
         node.remove_pod(&pod).await;
@@ -297,9 +270,7 @@ fn a_program_that_cannot_be_run_is_an_error_of_the_start() {
     on_a_node("start", async |node| {
         for (name, processes) in [("own", NamespaceMode::Container), ("shared", NamespaceMode::Pod)] {
             let options = NamespaceOption { pid: processes.into(), ..NamespaceOption::default() };
-            let mut sandbox = node.pod(name);
-            let security = sandbox.linux.as_mut().unwrap().security_context.as_mut().unwrap();
-            security.namespace_options = Some(options.clone());
+            let sandbox = sandbox_with(node, name, &options);
             let pod = node.run_pod(&sandbox).await;
             let container = |name: &str, command: &[&str]| {
                 let mut config = shell(name, "true");
@@ -313,12 +284,12 @@ fn a_program_that_cannot_be_run_is_an_error_of_the_start() {
                 ("unknown", "no-such-program", "executable file not found in $PATH"),
                 ("directory", "/bin", "Permission denied"),
             ] {
-                let why = node.fail_to_start(&pod, &sandbox, container(name, &[program])).await;
+                let why = node.fail_to_start(&pod, container(name, &[program])).await;
                 assert!(why.contains(&format!("exec: {program:?}: {reason}")), "{why}");
             }
             node.wait_for_text(&node.path(&format!("logs/{name}/missing/0.log")), "/no/such/program").await;
             // A program may choose the same exit code.
-            let id = node.run_container(&pod, &sandbox, container("ran", &["sh", "-c", "exit 128"])).await;
+            let id = node.run_container(&pod, container("ran", &["sh", "-c", "exit 128"])).await;
             let status = node.wait_exited(&id).await;
             assert_eq!(
                 (status.exit_code, status.reason.as_str(), status.message.as_str()),
@@ -339,9 +310,9 @@ fn mistakes_have_messages() {
         assert!(error.message().contains("is reserved"), "{error}");
         let mut config = shell("main", "true");
         config.image = Some(ImageSpec { image: "no-such-image".into(), ..ImageSpec::default() });
-        assert_eq!(node.try_create(&pod, &sandbox, config).await.unwrap_err().code(), tonic::Code::NotFound);
+        assert_eq!(node.try_create(&pod, config).await.unwrap_err().code(), tonic::Code::NotFound);
         // The one that failed left the name free.
-        let id = node.run_container(&pod, &sandbox, shell("main", "exit 0")).await;
+        let id = node.run_container(&pod, shell("main", "exit 0")).await;
         let status = node.wait_exited(&id).await;
         assert_eq!((status.exit_code, status.reason.as_str()), (0, "Completed"));
         let request = PullImageRequest {
@@ -358,9 +329,8 @@ fn mistakes_have_messages() {
 #[test]
 fn purging_removes_every_pod_and_the_network() {
     on_a_node("purge", async |node| {
-        let sandbox = node.pod("purge");
-        let pod = node.run_pod(&sandbox).await;
-        node.run_container(&pod, &sandbox, shell("main", "sleep 1000")).await;
+        let pod = node.run_pod(&node.pod("purge")).await;
+        node.run_container(&pod, shell("main", "sleep 1000")).await;
         node.purge();
         let links = std::process::Command::new("ip").args(["-o", "link"]).output().unwrap().stdout;
         assert!(!String::from_utf8_lossy(&links).contains(": kv"), "the veth is gone");

@@ -22,24 +22,22 @@ fn a_container_gets_the_cdi_device_that_it_names() {
                 {"path": "/dev/log0", "type": "c", "major": 1, "minor": 11, "permissions": "wm"}]}}],
         });
         std::fs::write(node.path("cdi/example.json"), spec.to_string()).unwrap();
-        let sandbox = node.pod("cdi");
-        let pod = node.run_pod(&sandbox).await;
+        let pod = node.run_pod(&node.pod("cdi")).await;
         let asking = |name: &str, device: &str| ContainerConfig {
             cdi_devices: vec![CdiDevice { name: device.into() }],
             ..shell(name, "sleep 1000")
         };
 
-        let with = node.run_container(&pod, &sandbox, asking("with", "example.com/log=0")).await;
+        let with = node.run_container(&pod, asking("with", "example.com/log=0")).await;
         let script = "echo $LOG; id -G; cat /opt/lib; true > /dev/log0";
         assert_eq!(node.exec(&with, &["sh", "-c", script]).await, ("0\n0 44\ndriver\n".into(), 0));
         assert!(std::fs::read_to_string(node.path("hook")).unwrap().contains(&with), "hooks get the state");
 
-        let without = node.run_container(&pod, &sandbox, shell("without", "sleep 1000")).await;
+        let without = node.run_container(&pod, shell("without", "sleep 1000")).await;
         let (said, _) = node.exec(&without, &["sh", "-c", "mknod /dev/log0 c 1 11; true > /dev/log0"]).await;
         assert!(said.contains("not permitted"), "{said}");
 
-        let refused =
-            node.try_create(&pod, &sandbox, asking("other", "example.com/log=1")).await.unwrap_err();
+        let refused = node.try_create(&pod, asking("other", "example.com/log=1")).await.unwrap_err();
         assert!(refused.message().contains("unresolvable CDI device \"example.com/log=1\""), "{refused}");
         node.remove_pod(&pod).await;
     });

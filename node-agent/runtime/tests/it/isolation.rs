@@ -6,20 +6,7 @@ use kontiki_runtime::image::build::{Content, Recipe, build};
 use proto::cri::security_profile::ProfileType;
 use proto::cri::*;
 
-use crate::support::{Node, on_a_node, shell, strings};
-
-/// The container with this security context.
-fn with(mut config: ContainerConfig, security: LinuxContainerSecurityContext) -> ContainerConfig {
-    config.linux = Some(LinuxContainerConfig { resources: None, security_context: Some(security) });
-    config
-}
-
-fn sandbox_with(node: &Node, name: &str, options: &NamespaceOption) -> PodSandboxConfig {
-    let mut sandbox = node.pod(name);
-    sandbox.linux.as_mut().unwrap().security_context.as_mut().unwrap().namespace_options =
-        Some(options.clone());
-    sandbox
-}
+use crate::support::{Node, host_mount, on_a_node, sandbox_with, shell, strings, with};
 
 fn adding(capabilities: &[&str]) -> Option<Capability> {
     Some(Capability { add_capabilities: strings(capabilities), ..Capability::default() })
@@ -28,6 +15,11 @@ fn adding(capabilities: &[&str]) -> Option<Capability> {
 /// For what must hold without AppArmor, whose default profile would forbid even the attempt.
 fn unconfined() -> Option<SecurityProfile> {
     Some(SecurityProfile { profile_type: ProfileType::Unconfined.into(), ..SecurityProfile::default() })
+}
+
+fn privileged() -> ContainerConfig {
+    let security = LinuxContainerSecurityContext { privileged: true, ..Default::default() };
+    with(shell("main", "sleep 1000"), security)
 }
 
 #[test]
@@ -42,8 +34,7 @@ fn a_shared_process_namespace_leads_nowhere() {
             apparmor: unconfined(),
             ..LinuxContainerSecurityContext::default()
         };
-        let id =
-            node.run_container(&pod, &sandbox, with(shell("main", "sleep 1000"), security.clone())).await;
+        let id = node.run_container(&pod, with(shell("main", "sleep 1000"), security.clone())).await;
         // The first process can be looked at, and has nothing of the host.
         let (seen, _) =
             node.exec(&id, &["ls", "-a", "/proc/1/root/", "/proc/1/root/../../../", "/proc/1/cwd/.."]).await;
@@ -70,7 +61,7 @@ fn a_shared_process_namespace_leads_nowhere() {
         {
             let mut config = with(shell(name, "ls"), security.clone());
             config.working_dir = directory;
-            let why = node.fail_to_start(&pod, &sandbox, config).await;
+            let why = node.fail_to_start(&pod, config).await;
             assert!(why.contains("is outside of the container"), "{name}: {why}");
             let log = node.path(&format!("logs/pause/{name}/0.log"));
             node.wait_for_text(&log, "is outside of the container").await;
@@ -96,21 +87,19 @@ fn links_of_an_image_lead_nowhere_on_the_host() {
             build(&recipe, &node.path(&format!("images/{path}.tar"))).unwrap();
         }
         node.kill_and_restart().await;
-        let sandbox = node.pod("links");
-        let pod = node.run_pod(&sandbox).await;
+        let pod = node.run_pod(&node.pod("links")).await;
         let from = |image: &str| {
             let mut config = shell(image, "sleep 1000");
             let image = format!("docker.io/library/linked-{image}:1");
             config.image = Some(ImageSpec { image, ..ImageSpec::default() });
-            let host_path = node.path("volume").display().to_string();
-            config.mounts = vec![Mount { container_path: "/data/sub".into(), host_path, ..Mount::default() }];
+            config.mounts = vec![host_mount("/data/sub", &node.path("volume"))];
             config
         };
         let (data, dev) = (from("data"), from("dev"));
-        let id = node.run_container(&pod, &sandbox, data).await;
+        let id = node.run_container(&pod, data).await;
         assert_eq!(node.exec(&id, &["touch", "/data/sub/file"]).await, (String::new(), 0));
         assert!(node.path("volume/file").exists());
-        let refused = node.try_create(&pod, &sandbox, dev).await.unwrap_err();
+        let refused = node.try_create(&pod, dev).await.unwrap_err();
         assert!(refused.message().contains("/dev of the image is no directory"), "{refused}");
         assert_eq!(std::fs::read_dir(&outside).unwrap().count(), 0);
         node.remove_pod(&pod).await;
@@ -120,13 +109,12 @@ fn links_of_an_image_lead_nowhere_on_the_host() {
 #[test]
 fn a_device_may_be_anywhere_in_a_container() {
     on_a_node("anywhere", async |node| {
-        let sandbox = node.pod("anywhere");
-        let pod = node.run_pod(&sandbox).await;
+        let pod = node.run_pod(&node.pod("anywhere")).await;
         let mut config = shell("main", "sleep 1000");
         // The kernel's log: a device that every machine has, and that containers may not use otherwise.
         let (host_path, container_path) = ("/dev/kmsg".into(), "/mnt/disk".into());
         config.devices = vec![Device { host_path, container_path, permissions: "w".into() }];
-        let id = node.run_container(&pod, &sandbox, config).await;
+        let id = node.run_container(&pod, config).await;
         let script = "test -c /mnt/disk && true > /mnt/disk";
         assert_eq!(node.exec(&id, &["sh", "-c", script]).await, (String::new(), 0));
         node.remove_pod(&pod).await;
@@ -145,26 +133,17 @@ fn a_storage_driver_gets_the_hosts_devices_and_leaves_no_mounts_there() {
         for (file, text) in [(devices.join("ptmx"), "of the host"), (node.path("words"), "last words")] {
             std::fs::write(file, text).unwrap();
         }
-        let sandbox = node.pod("driver");
-        let pod = node.run_pod(&sandbox).await;
-        let mut config = with(
-            shell("main", "sleep 1000"),
-            LinuxContainerSecurityContext { privileged: true, ..LinuxContainerSecurityContext::default() },
-        );
+        let pod = node.run_pod(&node.pod("driver")).await;
+        let mut config = privileged();
         config.mounts = [
             ("/dev/termination-log", node.path("words"), MountPropagation::PropagationPrivate),
             ("/dev", devices.clone(), MountPropagation::PropagationPrivate),
             ("/etc", etc.clone(), MountPropagation::PropagationPrivate),
             ("/pods", pods.clone(), MountPropagation::PropagationBidirectional),
         ]
-        .map(|(path, host, propagation)| Mount {
-            container_path: path.into(),
-            host_path: host.display().to_string(),
-            propagation: propagation.into(),
-            ..Mount::default()
-        })
+        .map(|(path, host, propagation)| Mount { propagation: propagation.into(), ..host_mount(path, &host) })
         .into();
-        let id = node.run_container(&pod, &sandbox, config).await;
+        let id = node.run_container(&pod, config).await;
         let read = node.exec(&id, &["cat", "/dev/ptmx", "/dev/termination-log"]).await;
         assert_eq!(read, ("of the hostlast words".to_owned(), 0));
         let table = std::fs::read_to_string("/proc/self/mountinfo").unwrap();
@@ -185,25 +164,16 @@ fn mounts_spread_as_far_as_they_are_told_to() {
         std::fs::create_dir(&shared).unwrap();
         rustix::mount::mount_bind(&shared, &shared).unwrap();
         rustix::mount::mount_change(&shared, rustix::mount::MountPropagationFlags::SHARED).unwrap();
-        let sandbox = node.pod("spread");
-        let pod = node.run_pod(&sandbox).await;
-        let mut config = with(
-            shell("main", "sleep 1000"),
-            LinuxContainerSecurityContext { privileged: true, ..LinuxContainerSecurityContext::default() },
-        );
+        let pod = node.run_pod(&node.pod("spread")).await;
+        let mut config = privileged();
         config.mounts = [
             ("/both", MountPropagation::PropagationBidirectional),
             ("/in", MountPropagation::PropagationHostToContainer),
             ("/none", MountPropagation::PropagationPrivate),
         ]
-        .map(|(path, propagation)| Mount {
-            container_path: path.into(),
-            host_path: shared.display().to_string(),
-            propagation: propagation.into(),
-            ..Mount::default()
-        })
+        .map(|(path, propagation)| Mount { propagation: propagation.into(), ..host_mount(path, &shared) })
         .into();
-        let id = node.run_container(&pod, &sandbox, config).await;
+        let id = node.run_container(&pod, config).await;
         let mount = |at: &str| format!("mkdir -p {at}/x && mount -t tmpfs x {at}/x && touch {at}/x/file");
         let is_there = |path: &str| ["test", "-e", path].map(String::from);
 
@@ -257,13 +227,7 @@ fn users_of_a_pod_are_nobody_on_the_host() {
         let (mode, owner) = (std::os::unix::fs::PermissionsExt::from_mode(0o640), Some(1000));
         std::fs::set_permissions(data.join("file"), mode).unwrap();
         std::os::unix::fs::chown(data.join("file"), owner, Some(2000)).unwrap();
-        let volume = Mount {
-            container_path: "/data".into(),
-            host_path: data.display().to_string(),
-            uid_mappings: ids.clone(),
-            gid_mappings: ids,
-            ..Mount::default()
-        };
+        let volume = Mount { uid_mappings: ids.clone(), gid_mappings: ids, ..host_mount("/data", &data) };
         let security = LinuxContainerSecurityContext {
             namespace_options: Some(options.clone()),
             capabilities: adding(&["SYS_ADMIN", "NET_ADMIN"]),
@@ -277,7 +241,7 @@ fn users_of_a_pod_are_nobody_on_the_host() {
         let mut config = with(shell("root", "echo begun; sleep 1000"), security.clone());
         config.mounts = vec![volume.clone()];
         config.working_dir = "/made/up".into();
-        let root = node.run_container(&pod, &sandbox, config).await;
+        let root = node.run_container(&pod, config).await;
         node.wait_for_text(&node.path("logs/users/root/0.log"), "begun").await;
 
         let pid = node.details(&root).await["pid"].as_i64().unwrap();
@@ -315,7 +279,7 @@ fn users_of_a_pod_are_nobody_on_the_host() {
         };
         let mut config = with(shell("user", "echo begun > /dev/stdout; sleep 1000"), user);
         config.mounts = vec![volume];
-        let user = node.run_container(&pod, &sandbox, config).await;
+        let user = node.run_container(&pod, config).await;
         node.wait_for_text(&node.path("logs/users/user/0.log"), "begun").await;
         assert_eq!(
             run(node, &user, "id -u; id -G; cat /data/file").await,
@@ -329,7 +293,7 @@ fn users_of_a_pod_are_nobody_on_the_host() {
             namespace_options: Some(target),
             ..LinuxContainerSecurityContext::default()
         };
-        let debug = node.run_container(&pod, &sandbox, with(shell("debug", "sleep 4712"), debug)).await;
+        let debug = node.run_container(&pod, with(shell("debug", "sleep 4712"), debug)).await;
         let (seen, _) = run(node, &debug, "cat /proc/self/uid_map; ps -o user,args").await;
         assert!(seen.contains("327680") && seen.contains("sleep 1000"), "{seen}");
         node.remove_pod(&pod).await;
@@ -342,7 +306,7 @@ fn users_of_a_pod_are_nobody_on_the_host() {
             namespace_options: Some(options),
             ..LinuxContainerSecurityContext::default()
         };
-        let id = node.run_container(&pod, &sandbox, with(shell("main", "sleep 1000"), security)).await;
+        let id = node.run_container(&pod, with(shell("main", "sleep 1000"), security)).await;
         let (seen, _) = run(node, &id, "cat /proc/self/uid_map; ps -o user,args").await;
         assert!(seen.contains("327680") && seen.contains("sleep 1000"), "{seen}");
         node.remove_pod(&pod).await;
@@ -356,19 +320,13 @@ fn a_volume_that_lands_on_the_root_writes_nothing_to_the_host() {
         [&outer, &inner, &victim].into_iter().for_each(|path| std::fs::create_dir(path).unwrap());
         std::os::unix::fs::symlink("/", outer.join("root")).unwrap();
         std::os::unix::fs::symlink(&victim, inner.join("dev")).unwrap();
-        let mount = |path: &str, source: &std::path::Path| Mount {
-            container_path: path.into(),
-            host_path: source.display().to_string(),
-            ..Mount::default()
-        };
-        let sandbox = node.pod("cover");
-        let pod = node.run_pod(&sandbox).await;
-        let mounts = vec![mount("/a/b/c/d", &outer), mount("/a/b/c/d/root", &inner)];
+        let pod = node.run_pod(&node.pod("cover")).await;
+        let mounts = vec![host_mount("/a/b/c/d", &outer), host_mount("/a/b/c/d/root", &inner)];
         let covered = ContainerConfig { mounts, ..shell("covered", "true") };
-        assert!(node.try_create(&pod, &sandbox, covered).await.is_err());
+        assert!(node.try_create(&pod, covered).await.is_err());
         assert_eq!(std::fs::read_dir(&victim).unwrap().count(), 0);
 
-        let id = node.run_container(&pod, &sandbox, shell("plain", "sleep 1000")).await;
+        let id = node.run_container(&pod, shell("plain", "sleep 1000")).await;
         let (seen, _) = node.exec(&id, &["sh", "-c", "ls -a /; cat /proc/self/mountinfo"]).await;
         assert!(seen.contains("/dev/pts") && !seen.contains("covered"), "{seen}");
         node.remove_pod(&pod).await;

@@ -64,9 +64,8 @@ async fn exec_url(node: &mut Node, id: &str, command: &[&str], tty: bool, stdin:
 #[test]
 fn exec_over_websocket_has_streams_and_an_exit_code() {
     on_a_node("wsexec", async |node| {
-        let sandbox = node.pod("ws");
-        let pod = node.run_pod(&sandbox).await;
-        let id = node.run_container(&pod, &sandbox, shell("main", "sleep 1000")).await;
+        let pod = node.run_pod(&node.pod("ws")).await;
+        let id = node.run_container(&pod, shell("main", "sleep 1000")).await;
 
         let url = exec_url(node, &id, &["sh", "-c", "cat; echo to-stderr >&2; exit 9"], false, true).await;
         let mut socket = websocket(&url, "v5.channel.k8s.io").await;
@@ -133,14 +132,13 @@ fn exec_over_websocket_has_streams_and_an_exit_code() {
 #[test]
 fn the_end_of_a_clients_input_ends_the_containers_input_or_detaches_the_client() {
     on_a_node("stdin", async |node| {
-        let sandbox = node.pod("stdin");
-        let pod = node.run_pod(&sandbox).await;
+        let pod = node.run_pod(&node.pod("stdin")).await;
         for (name, stdin_once, printed, state) in [
             ("once", true, "hi\nclosed\n", ContainerState::ContainerExited),
             ("open", false, "", ContainerState::ContainerRunning),
         ] {
             let config = ContainerConfig { stdin: true, stdin_once, ..shell(name, "cat && echo closed") };
-            let id = node.run_container(&pod, &sandbox, config).await;
+            let id = node.run_container(&pod, config).await;
             let attach = AttachRequest {
                 container_id: id.clone(),
                 stdin: true,
@@ -272,11 +270,10 @@ async fn upgrade(url: &str, protocol: &str) -> Spdy<TcpStream> {
 #[test]
 fn ports_are_forwarded_over_spdy_plain_and_tunnelled() {
     on_a_node("fwd", async |node| {
-        let sandbox = node.pod("fwd");
-        let pod = node.run_pod(&sandbox).await;
+        let pod = node.run_pod(&node.pod("fwd")).await;
         let mut web = shell("web", "");
         web.command.clear();
-        node.run_container(&pod, &sandbox, web).await;
+        node.run_container(&pod, web).await;
         node.wait_for_text(&node.path("logs/fwd/web/0.log"), "listening").await;
         let request = PortForwardRequest { pod_sandbox_id: pod.clone(), port: vec![] };
 
@@ -331,9 +328,8 @@ fn ports_are_forwarded_over_spdy_plain_and_tunnelled() {
 #[test]
 fn exec_over_spdy_serves_older_clients() {
     on_a_node("spdy", async |node| {
-        let sandbox = node.pod("spdy");
-        let pod = node.run_pod(&sandbox).await;
-        let id = node.run_container(&pod, &sandbox, shell("main", "sleep 1000")).await;
+        let pod = node.run_pod(&node.pod("spdy")).await;
+        let id = node.run_container(&pod, shell("main", "sleep 1000")).await;
         let url = exec_url(node, &id, &["sh", "-c", "cat; exit 4"], false, true).await;
         let mut client = upgrade(&url, "v4.channel.k8s.io").await;
         let error = client.open(&[("streamtype", "error")]).await;

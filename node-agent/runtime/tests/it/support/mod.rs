@@ -1,5 +1,6 @@
 //! A runtime in a process and a network namespace of its own, and clients for it.
 
+use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -22,6 +23,8 @@ pub struct Node {
     pub directory: tempfile::TempDir,
     pub name: String,
     process: Option<Child>,
+    /// The configuration of each sandbox, by ID.
+    pods: HashMap<String, PodSandboxConfig>,
     pub runtime: RuntimeServiceClient<Channel>,
     pub images: ImageServiceClient<Channel>,
 }
@@ -69,7 +72,8 @@ impl Node {
         let name = format!("{name}{}", std::process::id());
         let (process, channel) = serve(directory.path(), &name).await;
         let runtime = RuntimeServiceClient::new(channel.clone());
-        Self { directory, name, process: Some(process), runtime, images: ImageServiceClient::new(channel) }
+        let images = ImageServiceClient::new(channel);
+        Self { directory, name, process: Some(process), pods: HashMap::new(), runtime, images }
     }
 
     /// Kills the runtime as the kernel would, and starts another one on the same state.
@@ -130,50 +134,37 @@ impl Node {
 
     pub async fn run_pod(&mut self, config: &PodSandboxConfig) -> String {
         let request = RunPodSandboxRequest { config: Some(config.clone()), runtime_handler: String::new() };
-        self.runtime.run_pod_sandbox(request).await.unwrap().into_inner().pod_sandbox_id
+        let id = self.runtime.run_pod_sandbox(request).await.unwrap().into_inner().pod_sandbox_id;
+        self.pods.insert(id.clone(), config.clone());
+        id
     }
 
-    pub async fn try_create(
-        &mut self,
-        pod: &str,
-        sandbox: &PodSandboxConfig,
-        config: ContainerConfig,
-    ) -> Result<String, tonic::Status> {
+    pub async fn try_create(&mut self, pod: &str, config: ContainerConfig) -> Result<String, tonic::Status> {
         let request = CreateContainerRequest {
             pod_sandbox_id: pod.into(),
             config: Some(config),
-            sandbox_config: Some(sandbox.clone()),
+            sandbox_config: Some(self.pods[pod].clone()),
         };
         Ok(self.runtime.create_container(request).await?.into_inner().container_id)
     }
 
-    pub async fn create(&mut self, pod: &str, sandbox: &PodSandboxConfig, config: ContainerConfig) -> String {
-        self.try_create(pod, sandbox, config).await.unwrap()
+    pub async fn create(&mut self, pod: &str, config: ContainerConfig) -> String {
+        self.try_create(pod, config).await.unwrap()
     }
 
     pub async fn start_container(&mut self, id: &str) {
         self.runtime.start_container(StartContainerRequest { container_id: id.into() }).await.unwrap();
     }
 
-    pub async fn run_container(
-        &mut self,
-        pod: &str,
-        sandbox: &PodSandboxConfig,
-        config: ContainerConfig,
-    ) -> String {
-        let id = self.create(pod, sandbox, config).await;
+    pub async fn run_container(&mut self, pod: &str, config: ContainerConfig) -> String {
+        let id = self.create(pod, config).await;
         self.start_container(&id).await;
         id
     }
 
     /// Makes a container whose program cannot be run, and answers why.
-    pub async fn fail_to_start(
-        &mut self,
-        pod: &str,
-        sandbox: &PodSandboxConfig,
-        config: ContainerConfig,
-    ) -> String {
-        let id = self.create(pod, sandbox, config).await;
+    pub async fn fail_to_start(&mut self, pod: &str, config: ContainerConfig) -> String {
+        let id = self.create(pod, config).await;
         let request = StartContainerRequest { container_id: id.clone() };
         let error = self.runtime.start_container(request).await.unwrap_err();
         let status = self.status(&id).await;
@@ -212,17 +203,17 @@ impl Node {
     }
 
     pub async fn addresses(&mut self, id: &str) -> String {
-        let request = PodSandboxStatusRequest { pod_sandbox_id: id.into(), verbose: false };
-        self.runtime
-            .pod_sandbox_status(request)
-            .await
-            .unwrap()
-            .into_inner()
-            .status
-            .unwrap()
-            .network
-            .unwrap()
-            .ip
+        self.pod_status(id, false).await.status.unwrap().network.unwrap().ip
+    }
+
+    pub async fn shim_pid(&mut self, id: &str) -> i64 {
+        let info = self.pod_status(id, true).await.info;
+        serde_json::from_str::<serde_json::Value>(&info["info"]).unwrap()["pid"].as_i64().unwrap()
+    }
+
+    async fn pod_status(&mut self, id: &str, verbose: bool) -> PodSandboxStatusResponse {
+        let request = PodSandboxStatusRequest { pod_sandbox_id: id.into(), verbose };
+        self.runtime.pod_sandbox_status(request).await.unwrap().into_inner()
     }
 
     /// Waits until a container has ended.
@@ -375,4 +366,21 @@ pub fn shell(name: &str, script: &str) -> ContainerConfig {
         linux: Some(LinuxContainerConfig::default()),
         ..ContainerConfig::default()
     }
+}
+
+/// The container with this security context.
+pub fn with(mut config: ContainerConfig, security: LinuxContainerSecurityContext) -> ContainerConfig {
+    config.linux = Some(LinuxContainerConfig { resources: None, security_context: Some(security) });
+    config
+}
+
+pub fn sandbox_with(node: &Node, name: &str, options: &NamespaceOption) -> PodSandboxConfig {
+    let mut sandbox = node.pod(name);
+    sandbox.linux.as_mut().unwrap().security_context.as_mut().unwrap().namespace_options =
+        Some(options.clone());
+    sandbox
+}
+
+pub fn host_mount(path: &str, source: &Path) -> Mount {
+    Mount { container_path: path.into(), host_path: source.display().to_string(), ..Mount::default() }
 }
