@@ -6,24 +6,8 @@
 
 use hickory_server::proto::rr::Name;
 
-/// Knows the search path of pods.
-pub struct Autopath {
-    domain: Name,
-    host_search: Vec<Name>,
-}
-
-impl Autopath {
-    pub fn new(domain: Name, host_search: Vec<Name>) -> Self {
-        Self { domain, host_search }
-    }
-
-    /// The names that a pod of this namespace would try after this one. None unless this is its first try.
-    pub fn next_names(&self, namespace: &str, name: &Name) -> Vec<Name> {
-        next_names(name, namespace, &self.domain, &self.host_search).unwrap_or_default()
-    }
-}
-
-fn next_names(name: &Name, namespace: &str, domain: &Name, host_search: &[Name]) -> Option<Vec<Name>> {
+/// The names that a pod of this namespace would try after this one. None unless this is its first try.
+pub fn next_names(name: &Name, namespace: &str, domain: &Name, host_search: &[Name]) -> Option<Vec<Name>> {
     let services = domain.prepend_label("svc").ok()?;
     let first = services.prepend_label(namespace).ok().filter(|first| first.zone_of(name))?;
     let labels = name.iter().count().checked_sub(first.iter().count()).filter(|labels| *labels > 0)?;

@@ -18,8 +18,7 @@ use tokio::sync::watch;
 use tracing::debug;
 
 use crate::{
-    autopath::Autopath,
-    cluster_set,
+    autopath, cluster_set,
     config::Config,
     forward::{Forwarder, Host},
     limits::TTL_S,
@@ -34,7 +33,6 @@ pub struct Configured {
     pub config: Config,
     pub host: Host,
     pub forwarder: Forwarder,
-    pub autopath: Option<Autopath>,
 }
 
 /// Answers questions.
@@ -86,9 +84,12 @@ impl Handler {
     async fn reply(&self, client: IpAddr, name: &Name, kind: RecordType) -> Reply {
         let configured = Arc::clone(&self.configured.borrow());
         let reply = self.resolve(&configured.forwarder, name, kind).await;
-        let autopath = configured.autopath.as_ref().filter(|_| reply.code == ResponseCode::NXDomain);
-        let next_names = autopath
-            .and_then(|autopath| Some(autopath.next_names(self.table.borrow().namespace_of(client)?, name)));
+        if !configured.config.autopath || reply.code != ResponseCode::NXDomain {
+            return reply;
+        }
+        let next_names = self.table.borrow().namespace_of(client).and_then(|namespace| {
+            autopath::next_names(name, namespace, &self.zone.domain, &configured.host.search)
+        });
         for next in next_names.unwrap_or_default() {
             let mut found = self.resolve(&configured.forwarder, &next, kind).await;
             match found.code {

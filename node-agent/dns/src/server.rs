@@ -20,7 +20,6 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::{info, warn};
 
 use crate::{
-    autopath::Autopath,
     config::{Config, Invalid},
     forward::{Forwarder, Host},
     handler::{Configured, Handler},
@@ -62,7 +61,7 @@ impl Server {
         let domain = Name::from_utf8(format!("{}.", options.domain.trim_end_matches('.')))
             .map_err(|why| Error { domain: options.domain.clone(), why: why.to_string() })?;
         let (zone, host) = (Zone { domain: domain.to_lowercase() }, Host::read(&options.resolv_conf));
-        let configured = configured(&options, &zone, Config::default(), host.unwrap_or_default());
+        let configured = configured(&options, Config::default(), host.unwrap_or_default());
         let handler = Handler {
             turn: AtomicUsize::new(0),
             zone,
@@ -170,12 +169,11 @@ impl Server {
     }
 
     fn replace(&self, config: Config, host: Host) {
-        self.handler.configured.send_replace(configured(&self.options, &self.handler.zone, config, host));
+        self.handler.configured.send_replace(configured(&self.options, config, host));
     }
 }
 
-fn configured(options: &Options, zone: &Zone, config: Config, host: Host) -> Arc<Configured> {
+fn configured(options: &Options, config: Config, host: Host) -> Arc<Configured> {
     let forwarder = Forwarder::new(&config, &host, &options.listen);
-    let autopath = config.autopath.then(|| Autopath::new(zone.domain.clone(), host.search.clone()));
-    Arc::new(Configured { config, host, forwarder, autopath })
+    Arc::new(Configured { config, host, forwarder })
 }
