@@ -193,7 +193,7 @@ mod tests {
     use std::path::PathBuf;
     use std::time::Duration;
 
-    use bytes::{Bytes, BytesMut};
+    use bytes::Bytes;
     use tokio::io::DuplexStream;
     use tokio::net::UnixListener;
     use tokio_util::task::TaskTracker;
@@ -247,9 +247,7 @@ mod tests {
 
     impl Peer {
         async fn send(&mut self, frame: Frame) {
-            let mut buffer = BytesMut::new();
-            frame.encode(&mut buffer);
-            self.io.write_all(&buffer).await.unwrap();
+            self.io.write_all(&frame.to_bytes()).await.unwrap();
         }
 
         /// Opens the two streams of a connection as kubectl does; the one for data is `first + 2`.

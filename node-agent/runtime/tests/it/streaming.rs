@@ -1,6 +1,6 @@
 //! Exec, attach and port-forward as clients see them: WebSocket and SPDY, through the URLs that CRI gives out.
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures::{SinkExt, StreamExt};
 use kontiki_runtime::streaming::spdy::frame::Frame;
 use kontiki_runtime::streaming::spdy::headers::{Decoder, Encoder};
@@ -177,9 +177,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Spdy<S> {
     }
 
     async fn send(&mut self, frame: Frame) {
-        let mut buffer = BytesMut::new();
-        frame.encode(&mut buffer);
-        self.io.write_all(&buffer).await.unwrap();
+        self.io.write_all(&frame.to_bytes()).await.unwrap();
     }
 
     /// Opens a stream and waits until it is accepted.

@@ -9,7 +9,7 @@ use std::collections::HashMap;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::mpsc;
@@ -44,26 +44,26 @@ struct Writer {
     failed: bool,
 }
 
+impl Writer {
+    async fn send(&mut self, frame: &Frame) {
+        if !self.failed {
+            let bytes = frame.to_bytes();
+            self.failed = self.io.write_all(&bytes).await.is_err() || self.io.flush().await.is_err();
+        }
+    }
+}
+
 impl Shared {
     /// Sends a frame. After a failure everything is dropped: the reading side notices the end and ends the session.
     async fn send(&self, frame: &Frame) {
-        let mut buffer = BytesMut::new();
-        frame.encode(&mut buffer);
-        let mut writer = self.writer.lock().await;
-        if !writer.failed {
-            writer.failed = writer.io.write_all(&buffer).await.is_err() || writer.io.flush().await.is_err();
-        }
+        self.writer.lock().await.send(frame).await;
     }
 
     async fn reply(&self, stream: u32) {
         let mut writer = self.writer.lock().await;
         // The encoder's state and the order on the wire must agree, so both happen under the lock.
         let headers = writer.encoder.encode(&[]);
-        let mut buffer = BytesMut::new();
-        Frame::SynReply { stream, fin: false, headers }.encode(&mut buffer);
-        if !writer.failed {
-            writer.failed = writer.io.write_all(&buffer).await.is_err() || writer.io.flush().await.is_err();
-        }
+        writer.send(&Frame::SynReply { stream, fin: false, headers }).await;
     }
 
     async fn close(&self) {
@@ -333,9 +333,7 @@ mod tests {
 
     impl Peer {
         async fn send(&mut self, frame: Frame) {
-            let mut buffer = BytesMut::new();
-            frame.encode(&mut buffer);
-            self.io.write_all(&buffer).await.unwrap();
+            self.io.write_all(&frame.to_bytes()).await.unwrap();
         }
 
         async fn open(&mut self, stream: u32, fin: bool, kind: &str) {

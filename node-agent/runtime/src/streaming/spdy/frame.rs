@@ -102,8 +102,15 @@ pub enum Frame {
 }
 
 impl Frame {
+    /// The frame in wire format.
+    pub fn to_bytes(&self) -> BytesMut {
+        let mut bytes = BytesMut::new();
+        self.encode(&mut bytes);
+        bytes
+    }
+
     /// Appends the frame to a buffer.
-    pub fn encode(&self, to: &mut BytesMut) {
+    fn encode(&self, to: &mut BytesMut) {
         match self {
             Self::SynStream { stream, fin, headers } => {
                 control(to, SYN_STREAM, *fin, 10 + headers.len());
@@ -225,8 +232,7 @@ mod tests {
     use super::*;
 
     async fn check(frame: Frame, golden: &[u8]) {
-        let mut encoded = BytesMut::new();
-        frame.encode(&mut encoded);
+        let encoded = frame.to_bytes();
         assert_eq!(&encoded[..], golden, "{frame:?}");
         assert_eq!(Frame::read(&mut &encoded[..]).await.unwrap(), Some(frame));
     }
@@ -278,11 +284,7 @@ mod tests {
     #[test]
     fn fuzzed_frames_are_written_as_they_were_read() {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-        let encoded = |frame: &Frame| {
-            let mut bytes = BytesMut::new();
-            frame.encode(&mut bytes);
-            bytes.to_vec()
-        };
+        let encoded = |frame: &Frame| frame.to_bytes().to_vec();
         let block = || Bytes::from_static(b"block");
         let frames = [
             Frame::SynStream { stream: 1, fin: false, headers: block() },
