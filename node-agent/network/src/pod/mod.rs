@@ -176,14 +176,7 @@ impl PodNetwork {
         };
         *self.mtu.lock() = mtu;
         self.write_table().await?;
-        self.route_own_pods(&cidrs).await?;
-        let peers = self.peers.lock().clone();
-        if let Some(peers) = peers
-            && let Err(why) = self.route(cidrs, peers).await
-        {
-            // Pods can start without them, and `set_peers` tries again.
-            warn!(error = %why, "routes to other nodes could not be set");
-        }
+        self.route_all(cidrs).await?;
         *prepared = true;
         Ok(())
     }
@@ -207,11 +200,19 @@ impl PodNetwork {
         Ok(self.table.change(&text).await?)
     }
 
-    async fn route_own_pods(&self, cidrs: &[IpNet]) -> Result<()> {
-        links::route_all(&self.options, cidrs, self.ipam().all()?).await?;
+    async fn route_all(&self, cidrs: Vec<IpNet>) -> Result<()> {
+        links::route_all(&self.options, &cidrs, self.ipam().all()?).await?;
         // A CNI plugin may use the same addresses in a larger network.
-        let own = if cni::Plugins::load(&self.options.cni).is_some() { &[] } else { cidrs };
-        routes::refuse_unused(own.to_vec(), self.options.interface_group()).await
+        let own = if cni::Plugins::load(&self.options.cni).is_some() { Vec::new() } else { cidrs.clone() };
+        routes::refuse_unused(own, self.options.interface_group()).await?;
+        let peers = self.peers.lock().clone();
+        if let Some(peers) = peers
+            && let Err(why) = self.route(cidrs, peers).await
+        {
+            // This is no outage of this node: pods can start, and `set_peers` tries again.
+            warn!(error = %why, "routes to other nodes could not be set");
+        }
+        Ok(())
     }
 
     /// Puts back the rules and routes that another program changes or deletes, and reports that they are missing until
@@ -245,18 +246,8 @@ impl PodNetwork {
 
     async fn restore_routes(&self) -> Result<()> {
         let _changing = self.prepared.lock().await;
-        let (cidrs, peers) = (self.pod_cidrs(), self.peers.lock().clone());
-        if cidrs.is_empty() {
-            return Ok(());
-        }
-        self.route_own_pods(&cidrs).await?;
-        // One node that cannot be routed to is no outage of this one, and `set_peers` tries again.
-        if let Some(peers) = peers
-            && let Err(why) = self.route(cidrs, peers).await
-        {
-            warn!(error = %why, "routes to other nodes could not be set");
-        }
-        Ok(())
+        let cidrs = self.pod_cidrs();
+        if cidrs.is_empty() { Ok(()) } else { self.route_all(cidrs).await }
     }
 
     /// Gives a pod, by its pinned network namespace, an interface and addresses.
