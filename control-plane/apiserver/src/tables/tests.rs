@@ -97,36 +97,30 @@ fn common_kinds_show_what_users_expect() {
     let template = json!({"spec": {"containers": [{"name": "c", "image": "web:1"}]}});
     let table = [
         (
-            cells(
-                "apps",
-                "deployments",
-                json!({"metadata": meta("d"),
+            "apps",
+            "deployments",
+            json!({"metadata": meta("d"),
                 "spec": {"replicas": 3, "template": template, "selector": {"matchLabels": {"app": "d"}}},
                 "status": {"readyReplicas": 2, "updatedReplicas": 3, "availableReplicas": 2}}),
-            ),
             vec!["d", "2/3", "3", "2", "5m3s", "c", "web:1", "app=d"],
         ),
         (
-            cells(
-                "",
-                "services",
-                json!({"metadata": meta("s"), "spec": {"type": "NodePort", "clusterIP": "10.96.0.9",
+            "",
+            "services",
+            json!({"metadata": meta("s"), "spec": {"type": "NodePort", "clusterIP": "10.96.0.9",
                 "ports": [{"port": 80, "nodePort": 30080, "protocol": "TCP"}, {"port": 53, "protocol": "UDP"}]}}),
-            ),
             vec!["s", "NodePort", "10.96.0.9", "<none>", "80:30080/TCP,53/UDP", "5m3s", "<none>"],
         ),
         (
-            cells(
-                "",
-                "nodes",
-                json!({
+            "",
+            "nodes",
+            json!({
                 "metadata": {"name": "n", "creationTimestamp": "2026-01-01T23:54:57Z",
                     "labels": {"node-role.kubernetes.io/control-plane": ""}},
                 "spec": {"unschedulable": true},
                 "status": {"conditions": [{"type": "Ready", "status": "True"}],
                     "addresses": [{"type": "InternalIP", "address": "10.1.0.1"}],
                     "nodeInfo": {"kubeletVersion": "v1", "osImage": "os", "kernelVersion": "6", "containerRuntimeVersion": "k"}}}),
-            ),
             vec![
                 "n",
                 "Ready,SchedulingDisabled",
@@ -141,82 +135,66 @@ fn common_kinds_show_what_users_expect() {
             ],
         ),
         (
-            cells(
-                "",
-                "events",
-                json!({"metadata": meta("e"), "type": "Normal", "reason": "Pulled", "message": "ok\n",
+            "",
+            "events",
+            json!({"metadata": meta("e"), "type": "Normal", "reason": "Pulled", "message": "ok\n",
                 "involvedObject": {"kind": "Pod", "name": "p"}, "lastTimestamp": "2026-01-01T23:59:50Z",
                 "firstTimestamp": "2026-01-01T23:59:40Z", "count": 2, "source": {"component": "kubelet", "host": "n"}}),
-            ),
             vec!["10s", "Normal", "Pulled", "pod/p", "", "kubelet, n", "ok", "20s", "2", "e"],
         ),
         (
-            cells(
-                "batch",
-                "jobs",
-                json!({"metadata": meta("j"), "spec": {"completions": 1, "template": template},
+            "batch",
+            "jobs",
+            json!({"metadata": meta("j"), "spec": {"completions": 1, "template": template},
                 "status": {"succeeded": 1, "startTime": "2026-01-01T23:55:00Z", "completionTime": "2026-01-01T23:55:07Z",
                     "conditions": [{"type": "Complete", "status": "True"}]}}),
-            ),
             vec!["j", "Complete", "1/1", "7s", "5m3s", "c", "web:1", "<none>"],
         ),
         (
-            cells(
-                "",
-                "persistentvolumeclaims",
-                json!({"metadata": meta("c"),
+            "",
+            "persistentvolumeclaims",
+            json!({"metadata": meta("c"),
                 "spec": {"volumeName": "v", "storageClassName": "fast", "volumeMode": "Filesystem"},
                 "status": {"phase": "Bound", "capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"]}}),
-            ),
             vec!["c", "Bound", "v", "1Gi", "RWO", "fast", "<unset>", "5m3s", "Filesystem"],
         ),
         (
-            cells(
-                "",
-                "endpoints",
-                json!({"metadata": meta("e"), "subsets": [{"ports": [{"port": 80}],
+            "",
+            "endpoints",
+            json!({"metadata": meta("e"), "subsets": [{"ports": [{"port": 80}],
                 "addresses": [{"ip": "10.0.0.1"}, {"ip": "10.0.0.2"}, {"ip": "10.0.0.3"}, {"ip": "fd00::4"}]}]}),
-            ),
             vec!["e", "10.0.0.1:80,10.0.0.2:80,10.0.0.3:80 + 1 more...", "5m3s"],
         ),
         (
-            cells(
-                "discovery.k8s.io",
-                "endpointslices",
-                json!({"metadata": meta("s"), "addressType": "IPv4"}),
-            ),
+            "discovery.k8s.io",
+            "endpointslices",
+            json!({"metadata": meta("s"), "addressType": "IPv4"}),
             vec!["s", "IPv4", "<unset>", "<unset>", "5m3s"],
         ),
         (
-            cells(
-                "",
-                "secrets",
-                json!({"metadata": meta("s"), "type": "Opaque", "data": {"a": "", "b": ""}}),
-            ),
+            "",
+            "secrets",
+            json!({"metadata": meta("s"), "type": "Opaque", "data": {"a": "", "b": ""}}),
             vec!["s", "Opaque", "2", "5m3s"],
         ),
         (
-            cells(
-                "rbac.authorization.k8s.io",
-                "rolebindings",
-                json!({"metadata": meta("b"),
+            "rbac.authorization.k8s.io",
+            "rolebindings",
+            json!({"metadata": meta("b"),
                 "roleRef": {"kind": "Role", "name": "r"},
                 "subjects": [{"kind": "User", "name": "u"}, {"kind": "ServiceAccount", "namespace": "n", "name": "a"}]}),
-            ),
             vec!["b", "Role/r", "5m3s", "u", "", "n/a"],
         ),
         (
-            cells(
-                "networking.k8s.io",
-                "networkpolicies",
-                json!({"metadata": meta("n"), "spec": {"podSelector": {
+            "networking.k8s.io",
+            "networkpolicies",
+            json!({"metadata": meta("n"), "spec": {"podSelector": {
                 "matchLabels": {"a": "b"}, "matchExpressions": [{"key": "z", "operator": "NotIn", "values": ["2", "1"]}]}}}),
-            ),
             vec!["n", "a=b,z notin (1,2)", "5m3s"],
         ),
     ];
-    for (got, expect) in table {
-        assert_eq!(got, expect);
+    for (group, plural, object, expect) in table {
+        assert_eq!(cells(group, plural, object), expect, "{plural}");
     }
 }
 
