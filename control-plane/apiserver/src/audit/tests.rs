@@ -1,25 +1,21 @@
 use bytes::Bytes;
+use http::Method;
 use serde_json::{Value, json};
 
 use super::*;
 use crate::{query::Query, request};
 
-/// What is recorded of a request that `end` ends.
-async fn recorded(
-    options: Options,
-    who: &Identity,
-    line: (http::Method, &str),
-    end: impl FnOnce(Entry<'_>),
-) -> Vec<Value> {
+/// What is recorded of a request by the user `ann` that `end` ends.
+async fn recorded(options: Options, method: Method, uri: &str, end: impl FnOnce(Entry<'_>)) -> Vec<Value> {
     let dir = tempfile::tempdir().unwrap();
     let log_path = dir.path().join("audit.log");
     let (auditor, _) =
         Auditor::open(&Options { log_path: Some(log_path.clone()), ..options }, &Metrics::new()).unwrap();
-    let auditor = Arc::new(auditor);
-    let (path, query) = line.1.split_once('?').unwrap_or((line.1, ""));
-    let what = request::parse(&line.0, path, &Query::parse(query)).unwrap();
-    let origin = Origin::new(&line.1.parse().unwrap(), &HeaderMap::new(), Some(([10, 0, 0, 1], 1).into()));
-    end(auditor.begin(who, None, &what, &origin));
+    let (auditor, ann) = (Arc::new(auditor), Identity::new("ann", &["dev"]));
+    let (path, query) = uri.split_once('?').unwrap_or((uri, ""));
+    let what = request::parse(&method, path, &Query::parse(query)).unwrap();
+    let origin = Origin::new(&uri.parse().unwrap(), &HeaderMap::new(), Some(([10, 0, 0, 1], 1).into()));
+    end(auditor.begin(&ann, None, &what, &origin));
     auditor.flush().await;
     let text = std::fs::read_to_string(log_path).unwrap();
     text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
@@ -29,17 +25,14 @@ const PODS: &str = "/api/v1/namespaces/a/pods";
 
 #[tokio::test]
 async fn a_write_is_recorded_once_however_it_ends() {
-    let ann = Identity::new("ann", &["dev"]);
     let conflict = Status::failure(api::Reason::Conflict, "not so");
     for (failure, code) in [(None, 201), (Some(&conflict), 409)] {
-        let events = recorded(Options::default(), &ann, (http::Method::POST, PODS), |entry| {
-            _ = entry.answered(code, failure)
-        })
-        .await;
+        let events =
+            recorded(Options::default(), Method::POST, PODS, |entry| _ = entry.answered(code, failure)).await;
         assert_eq!(events.len(), 1, "{events:?}");
         assert_eq!(events[0]["responseStatus"]["code"], code);
     }
-    let events = recorded(Options::default(), &ann, (http::Method::POST, PODS), |entry| drop(entry)).await;
+    let events = recorded(Options::default(), Method::POST, PODS, |entry| drop(entry)).await;
     assert_eq!((events.len(), &events[0]["responseStatus"]["code"]), (1, &json!(UNANSWERED)));
     let event = &events[0];
     assert_eq!(event["user"], json!({"username": "ann", "groups": ["dev", "system:authenticated"]}));
@@ -53,22 +46,15 @@ async fn a_write_is_recorded_once_however_it_ends() {
 
 #[tokio::test]
 async fn of_ordinary_reads_only_refusals_are_recorded() {
-    let ann = Identity::new("ann", &[]);
-    let get = |code| {
-        recorded(Options::default(), &ann, (http::Method::GET, PODS), move |entry| {
-            _ = entry.answered(code, None)
-        })
-    };
+    let get =
+        |code| recorded(Options::default(), Method::GET, PODS, move |entry| _ = entry.answered(code, None));
     assert!(get(200).await.is_empty());
     assert_eq!(get(403).await[0]["user"]["username"], "ann");
-    assert!(
-        recorded(Options::default(), &ann, (http::Method::GET, PODS), |entry| drop(entry)).await.is_empty()
-    );
+    assert!(recorded(Options::default(), Method::GET, PODS, |entry| drop(entry)).await.is_empty());
 }
 
 #[tokio::test]
 async fn objects_are_recorded_only_when_the_policy_wants_them() {
-    let ann = Identity::new("ann", &[]);
     let dir = tempfile::tempdir().unwrap();
     let secret = json!({"metadata": {"name": "s", "managedFields": [1]}, "data": {"k": "aGVsbG8="}});
     for (level, sent, answered) in
@@ -80,7 +66,7 @@ async fn objects_are_recorded_only_when_the_policy_wants_them() {
         );
         std::fs::write(&policy, text).unwrap();
         let options = Options { policy_file: Some(policy), ..Options::default() };
-        let events = recorded(options, &ann, (http::Method::POST, "/api/v1/namespaces/a/secrets"), |entry| {
+        let events = recorded(options, Method::POST, "/api/v1/namespaces/a/secrets", |entry| {
             let objects = entry.objects();
             objects.sent(&secret);
             objects.answered(&Bytes::from(secret.to_string()));
@@ -102,13 +88,11 @@ async fn objects_are_recorded_only_when_the_policy_wants_them() {
 
 #[tokio::test]
 async fn a_watch_is_recorded_when_it_begins_and_when_it_ends() {
-    let ann = Identity::new("ann", &[]);
-    let events =
-        recorded(Options::default(), &ann, (http::Method::GET, "/api/v1/secrets?watch=1"), |entry| {
-            let (response, _) = entry.lasts(crate::reply::text(200, "x"));
-            drop(response);
-        })
-        .await;
+    let events = recorded(Options::default(), Method::GET, "/api/v1/secrets?watch=1", |entry| {
+        let (response, _) = entry.lasts(crate::reply::text(200, "x"));
+        drop(response);
+    })
+    .await;
     let stages: Vec<_> = events.iter().map(|event| event["stage"].as_str().unwrap()).collect();
     assert_eq!(stages, ["ResponseStarted", "ResponseComplete"]);
     assert_eq!(events[0]["auditID"], events[1]["auditID"]);
@@ -120,7 +104,7 @@ async fn what_strangers_try_to_write_is_bounded_too() {
     let log_path = dir.path().join("audit.log");
     let options = Options { log_path: Some(log_path.clone()), ..Options::default() };
     let auditor = Arc::new(Auditor::open(&options, &Metrics::new()).unwrap().0);
-    let what = request::parse(&http::Method::POST, PODS, &Query::default()).unwrap();
+    let what = request::parse(&Method::POST, PODS, &Query::default()).unwrap();
     let origin = Origin::new(&http::Uri::from_static(PODS), &HeaderMap::new(), None);
     let ann = Identity::new("ann", &[]);
     for who in [Identity::anonymous(), Identity::default(), ann.clone()] {
