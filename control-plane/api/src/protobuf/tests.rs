@@ -108,11 +108,10 @@ fn objects_come_back_as_they_went() {
         },
         "status": {},
     });
-    let expect = pod.clone();
     let mut back = round_trip(&pod);
     // A plain struct that is empty is there in the bytes, and so in what comes back.
     back["spec"]["containers"][0].as_object_mut().expect("an object").retain(|_, v| *v != json!({}));
-    assert_eq!(back, expect);
+    assert_eq!(back, pod);
 }
 
 #[test]

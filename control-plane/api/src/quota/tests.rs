@@ -2,13 +2,15 @@ use serde_json::{Value, json};
 
 use super::*;
 
+const NOW: Timestamp = Timestamp::constant(1000, 0);
+
 fn resource(name: &str) -> GroupResource {
     let (resource, group) = name.split_once('.').unwrap_or((name, ""));
     GroupResource { group: group.into(), resource: resource.into() }
 }
 
 fn cost(of: &str, object: Value) -> String {
-    Cost::of(&resource(of), &object).at(Timestamp::from_second(1000).unwrap()).to_string()
+    Cost::of(&resource(of), &object).at(NOW).to_string()
 }
 
 fn container(requests: Value, limits: Value) -> Value {
@@ -18,7 +20,7 @@ fn container(requests: Value, limits: Value) -> Value {
 #[test]
 fn pods_cost_what_they_hold_at_most() {
     let check = |pod: Value, expect: &str| {
-        let all = Cost::of(&resource("pods"), &pod).at(Timestamp::from_second(1000).unwrap());
+        let all = Cost::of(&resource("pods"), &pod).at(NOW);
         let shown =
             all.filtered(|name| !matches!(name, "count/pods" | "pods") && !name.starts_with("requests."));
         assert_eq!(shown.to_string(), expect, "{pod}");
@@ -137,8 +139,7 @@ fn quota(spec: Value, used: Value) -> Quota {
 }
 
 fn charge(quota: &Quota, of: &str, old: Option<&Value>, new: &Value) -> Result<String, String> {
-    let now = Timestamp::from_second(1000).unwrap();
-    let charge = Charge { resource: &resource(of), subresource: "", old, new, now };
+    let charge = Charge { resource: &resource(of), subresource: "", old, new, now: NOW };
     quota
         .charge(&charge)
         .map(|used| used.map_or("free".to_owned(), |used| used.to_string()))
@@ -182,7 +183,7 @@ fn scopes_choose_the_objects() {
     let mut burst = json!({"spec": {"containers": [container(json!({"cpu": "1"}), json!({}))]}});
     burst["spec"]["activeDeadlineSeconds"] = json!(5);
     let select = |name: &str, operator: &str, values: Value| json!({"matchExpressions": [{"scopeName": name, "operator": operator, "values": values}]});
-    for (spec, of_best_effort, of_burst) in [
+    for (mut spec, of_best_effort, of_burst) in [
         (json!({"scopes": ["BestEffort"]}), true, false),
         (json!({"scopes": ["NotBestEffort"]}), false, true),
         (json!({"scopes": ["Terminating"]}), false, true),
@@ -194,7 +195,6 @@ fn scopes_choose_the_objects() {
         (json!({"scopeSelector": select("PriorityClass", "DoesNotExist", json!(null))}), false, true),
         (json!({"scopeSelector": select("CrossNamespacePodAffinity", "Exists", json!(null))}), false, false),
     ] {
-        let mut spec = spec;
         spec["hard"] = json!({"pods": "5"});
         let quota = quota(spec.clone(), json!({"pods": "0"}));
         for (pod, covered) in [(&best_effort, of_best_effort), (&burst, of_burst)] {
@@ -223,9 +223,8 @@ fn what_is_there_is_measured_under_the_names_of_the_quota() {
     let quota = quota(json!({"hard": {"pods": "5", "cpu": "3", "secrets": "1", "memory": "1Gi"}}), json!({}));
     let pod = json!({"spec": {"containers": [container(json!({"cpu": "1500m"}), json!({}))]}});
     let costs = [Cost::of(&resource("pods"), &pod), Cost::of(&resource("pods"), &pod)];
-    let now = Timestamp::from_second(1000).unwrap();
-    assert_eq!(quota.measure(&resource("pods"), costs.iter(), now).to_string(), "cpu=3,memory=0,pods=2");
-    assert_eq!(quota.measure(&resource("secrets"), [].iter(), now).to_string(), "secrets=0");
+    assert_eq!(quota.measure(&resource("pods"), costs.iter(), NOW).to_string(), "cpu=3,memory=0,pods=2");
+    assert_eq!(quota.measure(&resource("secrets"), [].iter(), NOW).to_string(), "secrets=0");
 }
 
 #[test]
@@ -233,8 +232,7 @@ fn only_writes_that_can_cost_are_charged() {
     let (old, mut ends) = (json!({"spec": {}}), json!({"spec": {}}));
     ends["spec"]["activeDeadlineSeconds"] = json!(1);
     let due = |of: &str, subresource: &str, old: Option<&Value>, new: &Value| {
-        let now = Timestamp::from_second(1000).unwrap();
-        Charge { resource: &resource(of), subresource, old, new, now }.is_due()
+        Charge { resource: &resource(of), subresource, old, new, now: NOW }.is_due()
     };
     assert!(due("pods", "", None, &old));
     assert!(!due("pods", "", Some(&old), &old));

@@ -35,6 +35,19 @@ fn deployments() -> ResourceDoc<'static> {
     }
 }
 
+fn boats(table: &Table) -> ResourceDoc<'_> {
+    ResourceDoc {
+        table,
+        group: "example.com",
+        version: "v1",
+        kind: "Boat",
+        plural: "boats",
+        namespaced: false,
+        verbs: VERBS.to_vec(),
+        subresources: Vec::new(),
+    }
+}
+
 fn every_reference_resolves(document: &Value, prefix: &str, schemas: &Value) {
     match document {
         Value::Object(map) => {
@@ -156,21 +169,11 @@ fn a_custom_resource_is_described_like_any_other() {
     let gvk = GroupVersionKind::new("example.com", "v1", "Boat");
     let schema = json!({"type": "object", "properties": {"spec": {"type": "object", "description": "Wanted.", "properties": {"n": {"type": "integer", "minimum": 1}, "sail": {"type": "string", "enum": ["up", "down"]}}}}});
     let table = Table::custom(&gvk, &schema).expect("the schema compiles");
-    let boats = ResourceDoc {
-        table: &table,
-        group: "example.com",
-        version: "v1",
-        kind: "Boat",
-        plural: "boats",
-        namespaced: false,
-        verbs: VERBS.to_vec(),
-        subresources: Vec::new(),
-    };
-    let document = v2::document(std::slice::from_ref(&boats));
+    let document = v2::document(&[boats(&table)]);
     every_reference_resolves(&document, "#/definitions/", &document["definitions"]);
     let spec = &document["definitions"]["com.example.v1.Boat"]["properties"]["spec"];
     assert_eq!(spec["properties"]["sail"], json!({"type": "string", "enum": ["up", "down"]}));
-    let document = v3::group_document(&[boats]);
+    let document = v3::group_document(&[boats(&table)]);
     let schemas = &document["components"]["schemas"];
     every_reference_resolves(&document, "#/components/schemas/", schemas);
     let boat = &schemas["com.example.v1.Boat"];
@@ -191,17 +194,7 @@ fn the_second_version_names_no_fields_where_there_may_be_others() {
     let gvk = GroupVersionKind::new("example.com", "v1", "Boat");
     let described = |schema: &Value| {
         let table = Table::custom(&gvk, schema).expect("the schema compiles");
-        let boats = ResourceDoc {
-            table: &table,
-            group: "example.com",
-            version: "v1",
-            kind: "Boat",
-            plural: "boats",
-            namespaced: false,
-            verbs: VERBS.to_vec(),
-            subresources: Vec::new(),
-        };
-        v2::document(&[boats])["definitions"]["com.example.v1.Boat"].clone()
+        v2::document(&[boats(&table)])["definitions"]["com.example.v1.Boat"].clone()
     };
     let preserve = "x-kubernetes-preserve-unknown-fields";
     let all = described(&json!({"type": "object", preserve: true, "properties": {"n": {"type": "integer"}}}));
