@@ -21,10 +21,11 @@ use crate::{
     typed::{Deletion, resource_of},
 };
 
-struct Server(fake::Objects, Arc<Counts>);
+struct Server(fake::Objects, Arc<ServerState>);
 
 #[derive(Default)]
-struct Counts {
+struct ServerState {
+    is_stale: AtomicBool,
     streams: AtomicUsize,
     stopped: tokio::sync::Notify,
 }
@@ -119,9 +120,9 @@ impl Service for Server {
 
     async fn watch(&self, request: Request<Streaming<wire::WatchRequest>>) -> Answer<Self::WatchStream> {
         self.1.streams.fetch_add(1, Ordering::SeqCst);
-        let (objects, counts) = (self.0.clone(), self.1.clone());
+        let (objects, state) = (self.0.clone(), self.1.clone());
         let watches = request.into_inner().filter_map(move |request| {
-            let (objects, counts) = (objects.clone(), counts.clone());
+            let (objects, state) = (objects.clone(), state.clone());
             async move {
                 let request = request.ok()?;
                 match request.action? {
@@ -129,7 +130,7 @@ impl Service for Server {
                         Some(responses(objects, request.watch_id, start).await)
                     }
                     wire::watch_request::Action::Stop(_) => {
-                        counts.stopped.notify_one();
+                        state.stopped.notify_one();
                         None
                     }
                 }
@@ -189,18 +190,23 @@ impl Service for Server {
     }
 }
 
-/// A server on a free port of this machine, and its address.
-async fn serve(objects: &fake::Objects) -> String {
-    serve_counting(objects, Arc::default()).await
-}
-
-async fn serve_counting(objects: &fake::Objects, counts: Arc<Counts>) -> String {
+/// A server on a free port, which refuses calls once it is stale. The watches that are open stay open and silent.
+async fn serve(objects: &fake::Objects, state: Arc<ServerState>) -> Channel {
+    let server = Server(objects.clone(), state.clone());
+    let gate = move |request: Request<()>| {
+        if !state.is_stale.load(Ordering::SeqCst) {
+            return Ok(request);
+        }
+        let mut refusal = refused(Status::unavailable("stale"));
+        refusal.metadata_mut().insert(status::NOT_READY_KEY, "true".parse().unwrap());
+        Err(refusal)
+    };
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = format!("http://{}", listener.local_addr().unwrap());
     let incoming = tokio_stream::wrappers::TcpListenerStream::new(listener);
-    let service = ObjectsServer::new(Server(objects.clone(), counts));
+    let service = ObjectsServer::with_interceptor(server, gate);
     tokio::spawn(tonic::transport::Server::builder().add_service(service).serve_with_incoming(incoming));
-    address
+    Endpoint::from_shared(address).unwrap().connect_lazy()
 }
 
 fn config(name: &str) -> ConfigMap {
@@ -210,7 +216,7 @@ fn config(name: &str) -> ConfigMap {
 #[tokio::test]
 async fn every_verb_arrives_and_every_answer_comes_back() {
     let objects = fake::Objects::new();
-    let channel = Endpoint::from_shared(serve(&objects).await).unwrap().connect_lazy();
+    let channel = serve(&objects, Arc::default()).await;
     let client = Client::new(Arc::new(Remote::from_channel(channel)));
     let made = client.create_many(&[config("a"), config("b"), config("a")]).await.unwrap();
     assert!(made[0].is_ok() && made[1].is_ok() && made[2].as_ref().unwrap_err().is_already_exists());
@@ -249,45 +255,24 @@ async fn calls_move_on_from_a_dead_server_and_unsent_writes_too() {
     let objects = fake::Objects::new();
     let dead = {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        format!("http://{}", listener.local_addr().unwrap())
+        Endpoint::from_shared(format!("http://{}", listener.local_addr().unwrap())).unwrap().connect_lazy()
     };
-    let channels = [dead, serve(&objects).await].map(|a| Endpoint::from_shared(a).unwrap().connect_lazy());
-    let remote = Remote::of(Endpoints::of_channels(channels.to_vec()));
+    let channels = vec![dead, serve(&objects, Arc::default()).await];
+    let remote = Remote::of(Endpoints::of_channels(channels));
     let client = Client::new(Arc::new(remote));
     client.create(&config("a")).await.unwrap();
     assert_eq!(client.list::<ConfigMap>("ns", "").await.unwrap().len(), 1);
 }
 
-/// Passes calls on until it is told that its server is stale. The watches that are open stay open and silent.
-async fn serve_until_stale(objects: &fake::Objects, is_stale: Arc<AtomicBool>) -> Channel {
-    let gate = move |request: Request<()>| {
-        if !is_stale.load(Ordering::SeqCst) {
-            return Ok(request);
-        }
-        let mut refusal = refused(Status::unavailable("stale"));
-        refusal.metadata_mut().insert(status::NOT_READY_KEY, "true".parse().unwrap());
-        Err(refusal)
-    };
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = format!("http://{}", listener.local_addr().unwrap());
-    let incoming = tokio_stream::wrappers::TcpListenerStream::new(listener);
-    let service = ObjectsServer::with_interceptor(Server(objects.clone(), Arc::default()), gate);
-    tokio::spawn(tonic::transport::Server::builder().add_service(service).serve_with_incoming(incoming));
-    Endpoint::from_shared(address).unwrap().connect_lazy()
-}
-
 #[tokio::test]
 async fn c7_a_write_that_leaves_a_stale_server_takes_the_watches_along() {
-    let (cut_off, current, is_stale) =
-        (fake::Objects::new(), fake::Objects::new(), Arc::<AtomicBool>::default());
-    let channels = vec![
-        serve_until_stale(&cut_off, is_stale.clone()).await,
-        serve_until_stale(&current, Arc::default()).await,
-    ];
+    let (cut_off, current, state) =
+        (fake::Objects::new(), fake::Objects::new(), Arc::<ServerState>::default());
+    let channels = vec![serve(&cut_off, state.clone()).await, serve(&current, Arc::default()).await];
     let client = Client::new(Arc::new(Remote::of(Endpoints::of_channels(channels))));
     let scope = Scope { resource: resource_of::<ConfigMap>(), namespace: String::new() };
     let mut silent = client.objects().watch(&scope, &WatchOptions::default()).await.unwrap();
-    is_stale.store(true, Ordering::SeqCst);
+    state.is_stale.store(true, Ordering::SeqCst);
     client.create(&config("a")).await.unwrap();
     let end = tokio::time::timeout(limits::CALL_TIMEOUT, silent.next()).await.unwrap();
     assert_eq!(end.unwrap().unwrap_err(), status::moved());
@@ -297,7 +282,7 @@ async fn c7_a_write_that_leaves_a_stale_server_takes_the_watches_along() {
 
 #[tokio::test]
 async fn c7_a_watch_without_its_bookmarks_is_given_up() {
-    let remote = Remote::from_channel(serve_until_stale(&fake::Objects::new(), Arc::default()).await);
+    let remote = Remote::from_channel(serve(&fake::Objects::new(), Arc::default()).await);
     let scope = Scope { resource: resource_of::<ConfigMap>(), namespace: String::new() };
     let options = WatchOptions { bookmarks: true, ..WatchOptions::default() };
     let mut silent = remote.watch(&scope, &options).await.unwrap();
@@ -309,17 +294,16 @@ async fn c7_a_watch_without_its_bookmarks_is_given_up() {
 /// A server with the ConfigMaps `a` and `b`.
 struct Narrow {
     objects: fake::Objects,
-    counts: Arc<Counts>,
+    state: Arc<ServerState>,
     remote: Remote,
 }
 
 impl Narrow {
     async fn new() -> Self {
-        let (objects, counts) = (fake::Objects::new(), Arc::<Counts>::default());
-        let address = serve_counting(&objects, counts.clone()).await;
-        let remote = Remote::from_channel(Endpoint::from_shared(address).unwrap().connect_lazy());
+        let (objects, state) = (fake::Objects::new(), Arc::<ServerState>::default());
+        let remote = Remote::from_channel(serve(&objects, state.clone()).await);
         Client::new(Arc::new(objects.clone())).create_many(&[config("a"), config("b")]).await.unwrap();
-        Self { objects, counts, remote }
+        Self { objects, state, remote }
     }
 
     /// A watch of one object from now on, after its first bookmark.
@@ -353,10 +337,10 @@ async fn narrow_watches_share_a_stream_and_stop_one_by_one() {
     let (a, mut b) = tokio::join!(rig.watch("a"), rig.watch("b"));
     rig.set("a", "for a".into()).await;
     drop(a);
-    tokio::time::timeout(limits::CALL_TIMEOUT, rig.counts.stopped.notified()).await.unwrap();
+    tokio::time::timeout(limits::CALL_TIMEOUT, rig.state.stopped.notified()).await.unwrap();
     rig.set("b", "for b".into()).await;
     assert_eq!(value_of(b.next().await.unwrap().unwrap()), "for b");
-    assert_eq!(rig.counts.streams.load(Ordering::SeqCst), 1);
+    assert_eq!(rig.state.streams.load(Ordering::SeqCst), 1);
 }
 
 #[tokio::test]
@@ -366,7 +350,7 @@ async fn a_watch_that_is_not_read_ends_without_a_gap_and_blocks_no_other() {
     for number in 0..6 {
         rig.set("a", format!("{number}{}", " ".repeat(limits::WATCH_INBOX_BYTES_MAX / 4))).await;
     }
-    tokio::time::timeout(limits::CALL_TIMEOUT, rig.counts.stopped.notified()).await.unwrap();
+    tokio::time::timeout(limits::CALL_TIMEOUT, rig.state.stopped.notified()).await.unwrap();
     rig.set("b", "for b".into()).await;
     assert_eq!(value_of(b.next().await.unwrap().unwrap()), "for b");
     for number in 0..4 {
@@ -383,7 +367,7 @@ async fn c7_a_shared_stream_ends_with_all_its_watches_when_silent_or_left() {
     rig.remote.endpoints.failed(&rig.remote.endpoints.current(), Fault::NotCurrent);
     let (mut a, mut b) = (rig.watch("a").await, rig.watch("b").await);
     assert_eq!(left.next().await.unwrap().unwrap_err(), status::moved());
-    assert_eq!(rig.counts.streams.load(Ordering::SeqCst), 2);
+    assert_eq!(rig.state.streams.load(Ordering::SeqCst), 2);
     tokio::time::pause();
     for silent in [&mut a, &mut b] {
         let end = tokio::time::timeout(limits::WATCH_SILENCE_MAX * 2, silent.next()).await.unwrap();
