@@ -27,13 +27,14 @@ fn survive(name: &str, text: &str) -> String {
     outcome
 }
 
+fn nest(open: &str, middle: &str, close: &str, depth: usize) -> String {
+    format!("{}{middle}{}", open.repeat(depth), close.repeat(depth))
+}
+
 const LIMIT: &str = "operation cancelled: actual cost limit exceeded";
 
 #[test]
 fn deep_nesting_is_refused() {
-    let nest = |open: &str, middle: &str, close: &str, depth: usize| {
-        format!("{}{middle}{}", open.repeat(depth), close.repeat(depth))
-    };
     let cases = [
         ("parentheses", nest("(", "1", ")", 30_000)),
         ("lists", nest("[", "1", "]", 30_000)),
@@ -53,9 +54,6 @@ fn deep_nesting_is_refused() {
 
 #[test]
 fn as_deep_as_allowed_fits_the_stack() {
-    let nest = |open: &str, middle: &str, close: &str, depth: usize| {
-        format!("{}{middle}{}", open.repeat(depth), close.repeat(depth))
-    };
     let cases = [
         ("parentheses", nest("(", "1", ")", 249)),
         ("lists", nest("[", "1", "]", 248)),
@@ -76,19 +74,13 @@ fn as_deep_as_allowed_fits_the_stack() {
 #[test]
 fn types_and_values_do_not_grow_without_bound() {
     // Each level doubles the type, or nests it deeper than the text is.
-    let doubled =
-        |depth: usize| format!("{}x{}", "cel.bind(x, {'a': x, 'b': x}, ".repeat(depth), ")".repeat(depth));
-    let deep = format!("{}1{}", "[".repeat(100), "]".repeat(100));
-    let inner = format!("{}x{}", "[".repeat(100), "]".repeat(100));
-    let nested = format!(
-        "cel.bind(x, {deep}, {}x == x{})",
-        format!("cel.bind(x, {inner}, ").repeat(100),
-        ")".repeat(100)
-    );
+    let doubled = nest("cel.bind(x, {'a': x, 'b': x}, ", "x", ")", 100);
+    let (deep, inner) = (nest("[", "1", "]", 100), nest("[", "x", "]", 100));
+    let nested = nest(&format!("cel.bind(x, {inner}, "), "x == x", ")", 100);
     let inferred = format!("{}a0 == [a1] && a1 == [a2]{}", "[].all(a0, [].all(a1, [].all(a2, ", ")))");
     for (name, text) in [
-        ("doubled", format!("cel.bind(x, 1, {})", doubled(100))),
-        ("nested", nested),
+        ("doubled", format!("cel.bind(x, 1, {doubled})")),
+        ("nested", format!("cel.bind(x, {deep}, {nested})")),
         ("inferred", inferred),
         ("copied", format!("optional.of(1){}", ".optMap(x, x)".repeat(60))),
     ] {
@@ -137,7 +129,7 @@ fn reading_a_large_field_again_and_again_is_no_free_ride() {
     let schema = json!({"type": "object", "properties": {
         "blob": {"type": "string", "format": "byte"}, "wrong": {"type": "string", "format": "date-time"},
         "items": {"type": "array", "items": {"type": "integer"}}}});
-    let environment = Environment::new().variable("self", Type::of_schema(&schema, false).unwrap());
+    let environment = super::object(&schema);
     let object =
         json!({"blob": "YWFh".repeat(500_000), "wrong": "x".repeat(1_000_000), "items": vec![1; 20_000]});
     let started = Instant::now();
