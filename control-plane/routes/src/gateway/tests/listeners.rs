@@ -15,13 +15,10 @@ fn set(key: &str, listeners: Value) -> Arc<ListenerSet> {
 fn a_gateway_is_accepted_while_one_listener_is() {
     let strange = listener("strange", "example.com/QUIC", 81, "");
     let (_, statuses) = plan(&objects(json!({"listeners": [strange]})));
-    assert_eq!(
-        unusual(&statuses.summary("gw").conditions),
-        "!Accepted:ListenersNotValid !Programmed:Invalid"
-    );
+    assert_eq!(statuses.conditions_of("gw"), "!Accepted:ListenersNotValid !Programmed:Invalid");
     let listeners = json!([listener("web", "HTTP", 80, ""), strange, listener("api", "TCP", 6443, "")]);
     let (plan, statuses) = plan(&objects(json!({"listeners": listeners})));
-    assert_eq!(unusual(&statuses.summary("gw").conditions), "Accepted:ListenersNotValid");
+    assert_eq!(statuses.conditions_of("gw"), "Accepted:ListenersNotValid");
     let refused = |reason: &str| format!("!Accepted:{reason} !Programmed:{reason}");
     assert_eq!(
         statuses.of_listeners("gw"),
@@ -45,7 +42,7 @@ fn a_gateway_that_asks_for_what_cannot_be_done_is_not_served() {
     ] {
         let (plan, statuses) =
             plan(&objects(with(json!({"listeners": [listener("web", "HTTP", 80, "")]}), more)));
-        assert_eq!(unusual(&statuses.summary("gw").conditions), expect);
+        assert_eq!(statuses.conditions_of("gw"), expect);
         assert_eq!(plan.ports.is_empty(), !expect.is_empty());
     }
 }
@@ -109,15 +106,13 @@ fn a_gateway_says_whose_listener_sets_it_takes() {
         (json!({"from": "All"}), ["", ""]),
         (json!({"from": "Selector", "selector": {"matchLabels": {"team": "other"}}}), [NO, ""]),
     ] {
-        let mut objects = objects(
-            json!({"listeners": [listener("web", "HTTP", 80, "")], "allowedListeners": {"namespaces": allowed}}),
-        );
+        let mut objects = allowing_sets(listener("web", "HTTP", 80, ""), allowed);
         objects.listener_sets = vec![
             set("near", json!([listener("l", "HTTP", 81, "")])),
             set("other/far", json!([listener("l", "HTTP", 82, "")])),
         ];
         let (plan, statuses) = plan(&objects);
-        assert_eq!(["near", "far"].map(|name| unusual(&statuses.summary(name).conditions)), expect);
+        assert_eq!(["near", "far"].map(|name| statuses.conditions_of(name)), expect);
         let taken = expect.iter().filter(|said| said.is_empty()).count();
         assert_eq!((statuses.summary("gw").attached_sets, plan.ports.len()), (taken, 1 + taken));
     }
@@ -126,8 +121,7 @@ fn a_gateway_says_whose_listener_sets_it_takes() {
 #[test]
 fn the_gateway_and_then_the_older_set_win_a_conflict() {
     let http = |name: &str| listener(name, "HTTP", 80, name);
-    let mut objects =
-        objects(json!({"listeners": [http("g.io")], "allowedListeners": {"namespaces": {"from": "All"}}}));
+    let mut objects = allowing_sets(http("g.io"), json!({"from": "All"}));
     objects.listener_sets = vec![
         set("a", json!([http("g.io"), http("a.io")])),
         set("b", json!([http("a.io")])),
@@ -141,7 +135,7 @@ fn the_gateway_and_then_the_older_set_win_a_conflict() {
         [[HOSTNAME_CONFLICT], [PROTOCOL_CONFLICT]]
     );
     assert_eq!(statuses.of_listeners("d"), [PROTOCOL_CONFLICT, ""]);
-    let said = ["gw", "a", "b"].map(|name| unusual(&statuses.summary(name).conditions));
+    let said = ["gw", "a", "b"].map(|name| statuses.conditions_of(name));
     assert_eq!(
         said,
         ["", "Accepted:ListenersNotValid", "!Accepted:ListenersNotValid !Programmed:ListenersNotValid"]
@@ -151,9 +145,7 @@ fn the_gateway_and_then_the_older_set_win_a_conflict() {
 
 #[test]
 fn a_route_reaches_the_listeners_of_a_set_only_by_naming_the_set() {
-    let mut objects = objects(
-        json!({"listeners": [listener("own", "HTTP", 80, "g.io")], "allowedListeners": {"namespaces": {"from": "All"}}}),
-    );
+    let mut objects = allowing_sets(listener("own", "HTTP", 80, "g.io"), json!({"from": "All"}));
     objects.listener_sets = vec![set("other/set", json!([listener("added", "HTTP", 80, "s.io")]))];
     let on_set = json!({"parentRefs": [{"kind": "ListenerSet", "namespace": "other", "name": "set"}]});
     objects.http_routes = vec![

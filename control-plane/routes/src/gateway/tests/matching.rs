@@ -14,10 +14,6 @@ fn pairs(pairs: &[(&str, &str)]) -> Value {
     pairs.iter().map(|(name, value)| json!({"name": name, "value": value})).collect()
 }
 
-fn on_port_80(hostname: &str) -> Objects {
-    objects(json!({"listeners": [listener("web", "HTTP", 80, hostname)]}))
-}
-
 /// Each case is `METHOD host/path?query header=value ...`, and where that goes.
 fn check(objects: &Objects, cases: &[(&str, &str)]) {
     let (plan, _) = plan(objects);

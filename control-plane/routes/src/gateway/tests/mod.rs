@@ -26,6 +26,16 @@ fn objects(mut spec: Value) -> Objects {
     }
 }
 
+/// With one HTTP listener, `web`.
+fn on_port_80(hostname: &str) -> Objects {
+    objects(json!({"listeners": [listener("web", "HTTP", 80, hostname)]}))
+}
+
+/// With one listener, and open to the ListenerSets of these namespaces.
+fn allowing_sets(listener: Value, namespaces: Value) -> Objects {
+    objects(json!({"listeners": [listener], "allowedListeners": {"namespaces": namespaces}}))
+}
+
 /// A listener whose TLS, if it has any, ends with the Secret `cert`.
 fn listener(name: &str, protocol: &str, port: u16, hostname: &str) -> Value {
     let tls = ["HTTPS", "TLS"].contains(&protocol).then(|| json!({"certificateRefs": [{"name": "cert"}]}));
@@ -66,6 +76,10 @@ fn unusual(conditions: &[Condition]) -> String {
 impl Statuses {
     fn summary(&self, name: &str) -> &Summary {
         self.summaries.iter().find(|(of, _)| of.key.1 == name).unwrap().1
+    }
+
+    fn conditions_of(&self, name: &str) -> String {
+        unusual(&self.summary(name).conditions)
     }
 
     fn of_listeners(&self, name: &str) -> Vec<String> {

@@ -37,7 +37,7 @@ fn gateways_share_the_nodes_unless_a_request_could_be_meant_for_both() {
         (("TCP", 22, ""), json!({"addresses": [{"value": "192.0.2.1"}]}), json!([]), false),
         (("HTTP", 81, ""), of_pool, json!([]), false),
     ] {
-        let mut objects = objects(json!({"listeners": [listener("web", "HTTP", 80, "*.a.io")]}));
+        let mut objects = on_port_80("*.a.io");
         add_younger(
             &mut objects,
             with(json!({"listeners": [listener("l", protocol, port, host)]}), more),

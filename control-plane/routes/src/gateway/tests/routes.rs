@@ -6,7 +6,7 @@ use super::*;
 use crate::{backends::Fraction, behaviour::RedirectTarget, port::Port};
 
 fn web(routes: Vec<Arc<HTTPRoute>>) -> Objects {
-    Objects { http_routes: routes, ..objects(json!({"listeners": [listener("web", "HTTP", 80, "")]})) }
+    Objects { http_routes: routes, ..on_port_80("") }
 }
 
 fn rules(rules: Value) -> Value {

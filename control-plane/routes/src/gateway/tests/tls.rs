@@ -60,9 +60,7 @@ fn a_listener_set_needs_a_grant_of_its_own() {
         listener("tls", "HTTPS", 443, ""),
         json!({"tls": {"certificateRefs": [{"namespace": "other", "name": "cert"}]}}),
     );
-    let mut objects = objects(
-        json!({"listeners": [listener("web", "HTTP", 80, "")], "allowedListeners": {"namespaces": {"from": "Same"}}}),
-    );
+    let mut objects = allowing_sets(listener("web", "HTTP", 80, ""), json!({"from": "Same"}));
     objects.listener_sets = vec![object("set", json!({"parentRef": {"name": "gw"}, "listeners": [theirs]}))];
     for (from, expect) in
         [("Gateway", "!ResolvedRefs:RefNotPermitted !Programmed:Invalid"), ("ListenerSet", "")]
@@ -100,8 +98,7 @@ fn clients_are_validated_by_port_and_never_let_in_for_lack_of_an_authority() {
         let usual = if expect.is_empty() { (Mode::Http, Some(false)) } else { (Mode::Closed, None) };
         assert_eq!([state(443), state(8443)], [usual, (Mode::Http, Some(true))]);
         assert!(
-            unusual(&statuses.summary("gw").conditions)
-                .ends_with("InsecureFrontendValidationMode:ConfigurationChanged")
+            statuses.conditions_of("gw").ends_with("InsecureFrontendValidationMode:ConfigurationChanged")
         );
     }
 }
@@ -117,7 +114,7 @@ fn a_gateway_says_what_is_wrong_with_its_own_certificate() {
         let tls = json!({"backend": {"clientCertificateRef": certificate}});
         let (plan, statuses) =
             plan(&objects(json!({"listeners": [listener("web", "HTTP", 80, "")], "tls": tls})));
-        assert_eq!(unusual(&statuses.summary("gw").conditions), expect);
+        assert_eq!(statuses.conditions_of("gw"), expect);
         assert_eq!(
             plan.ports[&80].listeners.get("").unwrap().client_certificate.is_some(),
             expect.is_empty()
@@ -128,7 +125,7 @@ fn a_gateway_says_what_is_wrong_with_its_own_certificate() {
 /// With a route whose paths `/80` and `/81` lead to these ports of `a`.
 fn with_policies(policies: Vec<Arc<BackendTLSPolicy>>) -> (Plan, Vec<String>) {
     let to = |port: u16| json!({"matches": [{"path": {"value": format!("/{port}")}}], "backendRefs": [{"name": "a", "port": port}]});
-    let mut objects = objects(json!({"listeners": [listener("web", "HTTP", 80, "")]}));
+    let mut objects = on_port_80("");
     objects.http_routes = vec![object("r", with(route("", ""), json!({"rules": [to(80), to(81)]})))];
     objects.backend_tls_policies = policies;
     let (plan, statuses) = plan(&objects);
