@@ -10,11 +10,10 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use rocksdb::{DB, DBRecoveryMode, Options, WriteBatch};
 
+use super::tests::{append_durably, setup_at};
 use super::*;
 use crate::disk::{Disk, File};
 use crate::log::entry::Payload;
-
-const OWNER: Owner = Owner { cluster: 1, member: 1 };
 
 fn entries(first: u64, count: u64) -> Vec<Entry> {
     let command = Bytes::from(vec![7; 300]);
@@ -88,23 +87,9 @@ fn with_segments(path: &std::path::Path, batch: u64, rounds: u64) {
         file.preallocate(16 << 20).unwrap();
         file.sync().unwrap();
     }
-    let setup = Setup {
-        directory: path.into(),
-        owner: OWNER,
-        cache_bytes: 1 << 20,
-        segment_bytes: 16 << 20,
-        reserve_bytes: 0,
-        environment,
-        metrics: Metrics::default(),
-    };
+    let setup = Setup { segment_bytes: 16 << 20, environment, ..setup_at(path, 1 << 20) };
     let log = runtime.block_on(async { Log::open(&setup, StorageFailure::new()).unwrap() });
-    measure("segments", batch, rounds, |entries| {
-        runtime.block_on(async {
-            let (done, told) = completion();
-            log.append(entries, done).await.unwrap();
-            wait(told).await.unwrap();
-        });
-    });
+    measure("segments", batch, rounds, |entries| runtime.block_on(append_durably(&log, entries)).unwrap());
 }
 
 /// The floor: a write of the same size and a sync, nothing else.

@@ -9,24 +9,15 @@ use std::path::Path;
 
 use bytes::Bytes;
 
+use super::tests::{Pending, append_durably, enqueue, setup_at};
 use super::*;
 use crate::disk::{Crash, Disk, SimDisk};
 use crate::log::entry::Payload;
 
-const OWNER: Owner = Owner { cluster: 1, member: 1 };
-
 fn setup(disk: &SimDisk) -> Setup {
     let environment =
         Environment { disk: Arc::new(disk.clone()), work: Work::Inline, ..Environment::default() };
-    Setup {
-        directory: "/data/log".into(),
-        owner: OWNER,
-        cache_bytes: 0,
-        segment_bytes: 8 << 10,
-        reserve_bytes: 0,
-        environment,
-        metrics: Metrics::default(),
-    }
+    Setup { segment_bytes: 8 << 10, environment, ..setup_at(Path::new("/data/log"), 0) }
 }
 
 fn entry(term: u64, index: u64) -> Entry {
@@ -107,11 +98,7 @@ impl Life {
     }
 }
 
-async fn append(
-    log: &Log,
-    life: &mut Life,
-    count: u64,
-) -> Result<oneshot::Receiver<Result<(), Error>>, Error> {
+async fn append(log: &Log, life: &mut Life, count: u64) -> Result<Pending, Error> {
     let term = life.now.vote;
     let mut entries = Vec::new();
     for _ in 0..count {
@@ -119,9 +106,14 @@ async fn append(
         life.now.terms.push(term);
         life.changed();
     }
-    let (done, told) = completion();
-    log.append(entries, done).await?;
-    Ok(told)
+    enqueue(log, entries).await
+}
+
+async fn wait_all(appends: Vec<Pending>) -> Result<(), Error> {
+    for pending in appends {
+        wait(pending).await?;
+    }
+    Ok(())
 }
 
 async fn perform(log: &mut Log, setup: &Setup, life: &mut Life, step: Step) -> Result<(), Error> {
@@ -137,9 +129,7 @@ async fn perform(log: &mut Log, setup: &Setup, life: &mut Life, step: Step) -> R
             for _ in 0..count {
                 all.push(append(log, life, 2).await?);
             }
-            for told in all {
-                wait(told).await?;
-            }
+            wait_all(all).await?;
         }
         Step::Truncate(count) => {
             let length = life.now.next().saturating_sub(count).max(life.now.first());
@@ -223,9 +213,7 @@ async fn check(disk: &SimDisk, life: &Life, what: &str) {
     let term = first.vote.max(1);
     let next = first.purged.map_or(0, |id| id.index + 1) + first.terms.len() as u64;
     log.save_vote(Vote { term, member: 1, committed: true }).await.unwrap();
-    let (done, told) = completion();
-    log.append(vec![entry(term, next)], done).await.unwrap();
-    wait(told).await.unwrap();
+    append_durably(&log, vec![entry(term, next)]).await.unwrap();
     drop(log);
     disk.crash(Crash::Nothing);
     let log =
@@ -267,15 +255,10 @@ async fn what_is_said_to_be_committed_is_there_wherever_it_crashes() {
         let mut waiting = Vec::new();
         for index in 0..5 {
             let payload = Payload::Command(Bytes::from(vec![7; limits::WRITE_BYTES_MAX * 3 / 4]));
-            let (done, told) = completion();
-            log.append(vec![Entry { id: LogId { term: 1, index }, payload }], done).await?;
+            waiting.push(enqueue(&log, vec![Entry { id: LogId { term: 1, index }, payload }]).await?);
             log.save_committed(Some(LogId { term: 1, index }));
-            waiting.push(told);
         }
-        for told in waiting {
-            wait(told).await?;
-        }
-        Ok(())
+        wait_all(waiting).await
     };
     let whole = SimDisk::default();
     run(&whole).await.unwrap();
@@ -310,9 +293,7 @@ async fn a_second_crash_over_a_torn_tail_resurrects_nothing() {
         let before = found(&log).await;
         // Of the same size as what may stand there, but of another term.
         log.save_vote(Vote { term: 2, member: 1, committed: true }).await.unwrap();
-        let (done, told) = completion();
-        log.append(vec![entry(2, before.terms.len() as u64)], done).await.unwrap();
-        wait(told).await.unwrap();
+        append_durably(&log, vec![entry(2, before.terms.len() as u64)]).await.unwrap();
         drop(log);
         disk.crash(Crash::Torn(seed + 1000));
         let after = found(&Log::open(&setup, StorageFailure::new()).unwrap()).await;
@@ -352,8 +333,7 @@ async fn the_first_error_stops_the_log_and_nothing_unsynced_is_acknowledged() {
         disk.fail_after(operation, io::ErrorKind::Other);
         let mut acknowledged = 0;
         for index in 0..60 {
-            let (done, told) = completion();
-            if log.append(vec![entry(1, index)], done).await.is_err() || wait(told).await.is_err() {
+            if append_durably(&log, vec![entry(1, index)]).await.is_err() {
                 break;
             }
             acknowledged = index + 1;
@@ -379,18 +359,14 @@ async fn a_full_disk_keeps_what_is_there_and_writes_go_on_when_there_is_space() 
     disk.set_capacity(Some(disk.used() + 2000));
     let mut waiting = Vec::new();
     for index in 0..100 {
-        let (done, told) = completion();
-        log.append(vec![entry(1, index)], done).await.unwrap();
-        waiting.push(told);
+        waiting.push(enqueue(&log, vec![entry(1, index)]).await.unwrap());
     }
     full.wait_for(|full| *full).await.unwrap();
     assert!(failure.check().is_ok(), "a full disk is no damage");
     let kept = log.read(0, 100, usize::MAX).await.unwrap();
     assert_eq!(kept.len(), 100, "reads go on");
     disk.set_capacity(None);
-    for told in waiting {
-        wait(told).await.unwrap();
-    }
+    wait_all(waiting).await.unwrap();
     full.wait_for(|full| !*full).await.unwrap();
     drop(log);
     disk.crash(Crash::Nothing);
@@ -406,9 +382,7 @@ async fn a_full_disk_leaves_room_for_votes() {
     disk.set_capacity(Some(disk.used()));
     let mut index = 0;
     while !*full.borrow_and_update() {
-        let (done, told) = completion();
-        log.append(vec![entry(1, index)], done).await.unwrap();
-        wait(told).await.unwrap();
+        append_durably(&log, vec![entry(1, index)]).await.unwrap();
         index += 1;
         tokio::task::yield_now().await;
     }
@@ -419,21 +393,17 @@ async fn a_full_disk_leaves_room_for_votes() {
 /// Writes entries one after the other.
 async fn write(log: &Log, count: u64) {
     for index in 0..count {
-        let (done, told) = completion();
-        log.append(vec![entry(1, index)], done).await.unwrap();
-        wait(told).await.unwrap();
+        append_durably(log, vec![entry(1, index)]).await.unwrap();
     }
 }
 
 /// Fills the disk up with entries from `index` on, and returns what then waits for space.
-async fn fill(log: &Log, disk: &SimDisk, mut index: u64) -> Vec<oneshot::Receiver<Result<(), Error>>> {
+async fn fill(log: &Log, disk: &SimDisk, mut index: u64) -> Vec<Pending> {
     let mut full = log.full();
     disk.set_capacity(Some(disk.used()));
     let mut waiting = Vec::new();
     while !*full.borrow_and_update() || waiting.len() < 100 {
-        let (done, told) = completion();
-        log.append(vec![entry(1, index)], done).await.unwrap();
-        waiting.push(told);
+        waiting.push(enqueue(log, vec![entry(1, index)]).await.unwrap());
         index += 1;
         tokio::time::sleep(limits::SPACE_RETRY).await;
     }
@@ -456,9 +426,7 @@ async fn on_a_full_disk_the_log_keeps_no_spares() {
     let waiting = fill(&log, &disk, 400).await;
     assert_eq!(spares(), 0);
     disk.set_capacity(None);
-    for told in waiting {
-        wait(told).await.unwrap();
-    }
+    wait_all(waiting).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
@@ -474,9 +442,7 @@ async fn on_a_full_disk_what_makes_room_does_not_wait_for_room() {
     let vote = Vote { term: 2, member: 1, committed: false };
     let (voted, ()) = tokio::join!(log.save_vote(vote), async { log.purge(LogId { term: 1, index: 300 }) });
     voted.unwrap();
-    for told in waiting {
-        wait(told).await.unwrap();
-    }
+    wait_all(waiting).await.unwrap();
     drop(log);
     disk.crash(Crash::Nothing);
     let log = Log::open(&setup, StorageFailure::new()).unwrap();
@@ -495,16 +461,12 @@ async fn what_is_left_to_the_state_is_not_taken() {
     disk.set_capacity(Some(capacity));
     let mut waiting = Vec::new();
     for index in 0..2000 {
-        let (done, told) = completion();
-        log.append(vec![entry(1, index)], done).await.unwrap();
-        waiting.push(told);
+        waiting.push(enqueue(&log, vec![entry(1, index)]).await.unwrap());
     }
     full.wait_for(|full| *full).await.unwrap();
     assert!(disk.used() + RESERVE <= capacity, "{} of {capacity} bytes are used", disk.used());
     disk.set_capacity(Some(capacity + (1 << 20)));
-    for told in waiting {
-        wait(told).await.unwrap();
-    }
+    wait_all(waiting).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
@@ -512,8 +474,7 @@ async fn a_hanging_disk_acknowledges_nothing_until_it_moves() {
     let disk = SimDisk::default();
     let log = Log::open(&setup(&disk), StorageFailure::new()).unwrap();
     disk.hang(true);
-    let (done, mut told) = completion();
-    log.append(vec![entry(0, 0)], done).await.unwrap();
+    let mut told = enqueue(&log, vec![entry(0, 0)]).await.unwrap();
     let before = log.backlog();
     tokio::time::sleep(std::time::Duration::from_secs(60)).await;
     assert!(told.try_recv().is_err());

@@ -23,21 +23,34 @@ struct Scene {
 /// Small, so that tests have many.
 const SEGMENT_BYTES: u64 = 16 << 10;
 
-fn setup(path: &Path, cache_bytes: usize) -> Setup {
-    let segment_bytes = SEGMENT_BYTES;
+pub(super) fn setup_at(path: &Path, cache_bytes: usize) -> Setup {
     Setup {
         directory: path.to_owned(),
         owner: OWNER,
         cache_bytes,
-        segment_bytes,
+        segment_bytes: SEGMENT_BYTES,
         reserve_bytes: 0,
         environment: Environment::default(),
         metrics: Metrics::default(),
     }
 }
 
+/// Resolves when an append is durable or has failed.
+pub(super) type Pending = oneshot::Receiver<Result<(), Error>>;
+
+/// Appends without waiting for durability.
+pub(super) async fn enqueue(log: &Log, entries: Vec<Entry>) -> Result<Pending, Error> {
+    let (done, told) = completion();
+    log.append(entries, done).await?;
+    Ok(told)
+}
+
+pub(super) async fn append_durably(log: &Log, entries: Vec<Entry>) -> Result<(), Error> {
+    wait(enqueue(log, entries).await?).await
+}
+
 fn open_at(path: &Path, cache_bytes: usize) -> Result<Log, Error> {
-    Log::open(&setup(path, cache_bytes), StorageFailure::new())
+    Log::open(&setup_at(path, cache_bytes), StorageFailure::new())
 }
 
 fn scene(cache_bytes: usize) -> Scene {
@@ -57,10 +70,8 @@ fn id(term: u64, index: u64) -> Option<LogId> {
 
 impl Scene {
     /// Appends and returns what will tell of durability.
-    async fn append(&self, term: u64, indexes: std::ops::Range<u64>) -> oneshot::Receiver<Result<(), Error>> {
-        let (done, told) = completion();
-        self.log.append(indexes.map(|index| entry(term, index)).collect(), done).await.unwrap();
-        told
+    async fn append(&self, term: u64, indexes: std::ops::Range<u64>) -> Pending {
+        enqueue(&self.log, indexes.map(|index| entry(term, index)).collect()).await.unwrap()
     }
 
     async fn append_durably(&self, term: u64, indexes: std::ops::Range<u64>) {
@@ -202,7 +213,7 @@ async fn committed_is_remembered_with_the_next_write() {
 async fn a_log_of_another_member_is_refused() {
     let scene = scene(CACHE_BYTES);
     let path = scene.crash("crash");
-    let other = Setup { owner: Owner { cluster: 1, member: 2 }, ..setup(&path, CACHE_BYTES) };
+    let other = Setup { owner: Owner { cluster: 1, member: 2 }, ..setup_at(&path, CACHE_BYTES) };
     let error = Log::open(&other, StorageFailure::new()).err().unwrap();
     assert!(matches!(error, Error::ForeignCluster { .. }), "{error}");
 }
@@ -211,8 +222,7 @@ async fn a_log_of_another_member_is_refused() {
 async fn a_hole_is_refused() {
     let scene = scene(CACHE_BYTES);
     scene.append_durably(0, 0..3).await;
-    let (done, _) = completion();
-    assert!(scene.log.append(vec![entry(0, 4)], done).await.is_err());
+    assert!(enqueue(&scene.log, vec![entry(0, 4)]).await.is_err());
 }
 
 fn segments(path: &Path) -> Vec<PathBuf> {
@@ -356,9 +366,7 @@ async fn an_entry_larger_than_a_segment_has_one_of_its_own() {
     let scene = scene(0);
     let payload = Payload::Command(Bytes::from(vec![7; 3 * SEGMENT_BYTES as usize]));
     scene.append_durably(0, 0..3).await;
-    let (done, told) = completion();
-    scene.log.append(vec![Entry { id: LogId { term: 0, index: 3 }, payload }], done).await.unwrap();
-    told.await.unwrap().unwrap();
+    append_durably(&scene.log, vec![Entry { id: LogId { term: 0, index: 3 }, payload }]).await.unwrap();
     scene.append_durably(0, 4..6).await;
     for log in [&scene.log, &open_at(&scene.crash("crash"), 0).unwrap()] {
         let entries = log.read(0, 10, usize::MAX).await.unwrap();
