@@ -21,7 +21,7 @@ use crate::store::ledger::Ledger;
 use crate::store::limits::{LATENCY_MS, POWER_BACK_MS, SEGMENTS, TICK};
 use crate::store::load::{self, Desk, Order};
 use crate::store::plan::Plan;
-use crate::store::site::{Setup, Site, peer_url};
+use crate::store::site::Site;
 
 /// Where the clients live.
 pub const CLIENTS: &str = "clients";
@@ -82,7 +82,7 @@ pub struct Cluster {
     pub desk: Arc<Desk>,
     /// Chooses.
     pub chance: StdRng,
-    setup: Setup,
+    plan: Plan,
     agenda: BTreeMap<(u64, u64), Later>,
     planned: u64,
 }
@@ -102,15 +102,6 @@ impl Cluster {
             .build();
         let ledger = Ledger::new(plan.members, loud);
         let names: Vec<String> = (1..=plan.members).map(|number| format!("m{number}")).collect();
-        let setup = Setup {
-            founders: names.iter().map(|name| (name.clone(), peer_url(name))).collect(),
-            snapshot_entries: plan.snapshot_entries,
-            sizes: plan.sizes,
-            history_window_s: plan.history_window_s,
-            hash_check_interval_s: 2,
-            timers_percent: plan.timers_percent.clone(),
-            programs: plan.programs,
-        };
         let watches =
             harness::store_load::watcher::plans().into_iter().map(|plan| (plan, Default::default()));
         let skipped = chance.random_range(0..4);
@@ -136,21 +127,16 @@ impl Cluster {
             if *gain_ms != 0 {
                 ledger.books().coverage.hit("fault: clock goes wrong");
             }
-            let site = Arc::new(Site::new(at + 1, &setup, false, clock, latency(&mut chance), &ledger)?);
+            let site = Arc::new(Site::new(at + 1, plan, false, clock, latency(&mut chance), &ledger)?);
             host(&mut sim, &site);
             sites.push(site);
         }
         let clients = desk.clone();
-        sim.host(CLIENTS, move || {
-            let desk = clients.clone();
-            async move {
-                load::run(desk).await;
-                Ok(())
-            }
-        });
+        sim.host(CLIENTS, move || load::run(clients.clone()).map(Ok));
         let fates = vec![Fate::Up; sites.len()];
         let (agenda, faulty, leaving) = (BTreeMap::new(), BTreeSet::new(), BTreeSet::new());
-        Ok(Self { sim, sites, fates, faulty, leaving, ledger, desk, chance, setup, agenda, planned: 0 })
+        let plan = plan.clone();
+        Ok(Self { sim, sites, fates, faulty, leaving, ledger, desk, chance, plan, agenda, planned: 0 })
     }
 
     /// Simulated milliseconds since the start.
@@ -295,7 +281,7 @@ impl Cluster {
     pub fn expect(&mut self) -> anyhow::Result<usize> {
         let at = self.sites.len();
         let latency = latency(&mut self.chance);
-        let site = Arc::new(Site::new(at + 1, &self.setup, true, Clock::default(), latency, &self.ledger)?);
+        let site = Arc::new(Site::new(at + 1, &self.plan, true, Clock::default(), latency, &self.ledger)?);
         host(&mut self.sim, &site);
         // It must have a name in the network before anybody is told to reach it there.
         self.sim.crash(site.name.as_str());
@@ -399,11 +385,5 @@ fn latency(chance: &mut StdRng) -> Duration {
 
 fn host(sim: &mut Sim<'static>, site: &Arc<Site>) {
     let (name, site) = (site.name.clone(), site.clone());
-    sim.host(name.as_str(), move || {
-        let site = site.clone();
-        async move {
-            site.live().await;
-            Ok(())
-        }
-    });
+    sim.host(name.as_str(), move || site.clone().live().map(Ok));
 }

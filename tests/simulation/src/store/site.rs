@@ -5,7 +5,6 @@
 //! since, so that the log has to be replayed. Of what is wanted at once it refuses some ([`SometimesBlocks`]), as RocksDB does with what is not in
 //! memory. The identity of the member is a file written once; it is real, and survives.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -17,7 +16,7 @@ use raft::Work;
 use raft::disk::{Crash, SimDisk};
 use store::engine::{memory::MemoryEngine, sometimes_blocks::SometimesBlocks};
 use store::level::Level;
-use store::{ClusterState, Handle, Listeners, Options, Seams, Server, Sizes};
+use store::{ClusterState, Handle, Listeners, Options, Seams, Server};
 use store_client::{KeyRange, Kv, Revision, Watch, WatchMessage};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -25,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 use crate::store::clock::Clock;
 use crate::store::ledger::{Eye, Ledger};
 use crate::store::limits::{ELECTION_MS, HEARTBEAT_MS};
-use crate::store::plan::Programs;
+use crate::store::plan::{Plan, Programs};
 use crate::store::wire;
 
 /// Where members listen for each other, and for clients.
@@ -42,32 +41,13 @@ pub fn client_url(name: &str) -> String {
     format!("http://{name}:{CLIENTS}")
 }
 
-/// How a run's members are set up.
-#[derive(Clone, Debug)]
-pub struct Setup {
-    /// The founders: name and URL.
-    pub founders: BTreeMap<String, String>,
-    /// Entries between two snapshots.
-    pub snapshot_entries: u64,
-    /// Sizes of the log.
-    pub sizes: Sizes,
-    /// Seconds of history; 0 for all.
-    pub history_window_s: u64,
-    /// Seconds between two comparisons of states.
-    pub hash_check_interval_s: u64,
-    /// How long what the timers of each founder call a second takes, in hundredths.
-    pub timers_percent: Vec<u64>,
-    /// Which programs members run.
-    pub programs: Programs,
-}
-
 /// A member's machine.
 pub struct Site {
     /// Its number, from 1 on.
     pub number: usize,
     /// Its name, which is its host.
     pub name: String,
-    setup: Setup,
+    plan: Plan,
     ledger: Ledger,
     joins: bool,
     /// What time it is here.
@@ -108,7 +88,7 @@ impl Site {
     /// An empty machine. One that joins asks the founders who it is.
     pub fn new(
         number: usize,
-        setup: &Setup,
+        plan: &Plan,
         joins: bool,
         clock: Clock,
         disk_latency: Duration,
@@ -117,7 +97,7 @@ impl Site {
         let site = Self {
             number,
             name: format!("m{number}"),
-            setup: setup.clone(),
+            plan: plan.clone(),
             ledger: ledger.clone(),
             joins,
             clock: Arc::new(clock),
@@ -175,21 +155,21 @@ impl Site {
 
     fn options(&self) -> Options {
         let directory = self.machine.lock().directory.path().to_owned();
-        let mut members = self.setup.founders.clone();
-        members.insert(self.name.clone(), peer_url(&self.name));
+        let names = (1..=self.plan.members).chain([self.number]).map(|number| format!("m{number}"));
+        let members = names.map(|name| (name.clone(), peer_url(&name))).collect();
         Options {
             cluster_state: if self.joins { ClusterState::Existing } else { ClusterState::New },
             client_urls: vec![client_url(&self.name)],
             heartbeat_interval_ms: self.timed(HEARTBEAT_MS),
             election_timeout_ms: self.timed(ELECTION_MS),
-            upgrade_delay_s: match self.setup.programs {
+            upgrade_delay_s: match self.plan.programs {
                 Programs::Newest => 0,
                 Programs::Upgraded(delay_s) => delay_s,
                 Programs::Mixed => 3600,
             },
-            snapshot_entries: self.setup.snapshot_entries,
-            history_window_s: self.setup.history_window_s,
-            hash_check_interval_s: self.setup.hash_check_interval_s,
+            snapshot_entries: self.plan.snapshot_entries,
+            history_window_s: self.plan.history_window_s,
+            hash_check_interval_s: 2,
             free_bytes_min: 0,
             ..Options::member(&self.name, directory, members)
         }
@@ -202,14 +182,14 @@ impl Site {
 
     /// What passes on its timers for so many milliseconds.
     fn timed(&self, ms: u64) -> u64 {
-        ms * self.setup.timers_percent.get(self.number - 1).unwrap_or(&100) / 100
+        ms * self.plan.timers_percent.get(self.number - 1).unwrap_or(&100) / 100
     }
 
     /// What the program knows that it runs now: the newest, or the one before.
     fn level(&self) -> Level {
         let before = Level(Level::KNOWN.0 - 1);
         let (upgraded, starts) = (self.upgraded.load(Ordering::Relaxed), self.starts.load(Ordering::Relaxed));
-        match self.setup.programs {
+        match self.plan.programs {
             Programs::Newest => Level::KNOWN,
             Programs::Upgraded(_) if upgraded => Level::KNOWN,
             Programs::Upgraded(_) => before,
@@ -229,7 +209,7 @@ impl Site {
                 dial: wire::dial,
                 observer: Some(Arc::new(observer)),
             },
-            sizes: Some(self.setup.sizes),
+            sizes: Some(self.plan.sizes),
             clock: Some(self.clock.start()),
             level: Some(self.level()),
         }
@@ -240,7 +220,7 @@ impl Site {
     pub fn is_log_short(&self, handle: &Handle) -> bool {
         let status = handle.raft().status();
         let kept = status.snapshot_index.0.saturating_sub(status.purged_index.0);
-        status.purged_index.0 > 0 && (1..self.setup.snapshot_entries).contains(&kept)
+        status.purged_index.0 > 0 && (1..self.plan.snapshot_entries).contains(&kept)
     }
 
     /// One life of the member; what its host runs. It stays, silent, after its end: only the driver takes hosts down.
