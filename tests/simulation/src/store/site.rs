@@ -227,13 +227,13 @@ impl Site {
     pub async fn live(self: Arc<Self>) {
         let reason = match self.serve().await {
             Ok(()) => "it was told to stop".to_owned(),
-            Err(error) => full(&*error),
+            Err(error) => format!("{error:#}"),
         };
         self.machine.lock().ended = Some(reason);
         std::future::pending().await
     }
 
-    async fn serve(&self) -> Result<(), Box<dyn std::error::Error>> {
+    async fn serve(&self) -> anyhow::Result<()> {
         self.starts.fetch_add(1, Ordering::Relaxed);
         self.ledger.note(format_args!("m{} starts a program that knows level {}", self.number, self.level()));
         let server = Server::start_with(self.options(), Listeners::default(), self.seams()).await?;
@@ -257,7 +257,7 @@ impl Site {
         });
         tokio::select! {
             ended = server.run(CancellationToken::new()) => Ok(ended?),
-            Some(ended) = tasks.join_next() => Err(format!("a listener ended: {ended:?}").into()),
+            Some(ended) = tasks.join_next() => Err(anyhow::anyhow!("a listener ended: {ended:?}")),
         }
     }
 }
@@ -286,15 +286,4 @@ async fn listen_in(handle: Handle, ledger: Ledger, number: usize) {
         start = start.max(handle.revision().0 + 1);
         tokio::task::yield_now().await;
     }
-}
-
-/// An error with all its causes.
-fn full(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        text = format!("{text}: {cause}");
-        source = cause.source();
-    }
-    text
 }
