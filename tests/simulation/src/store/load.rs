@@ -86,9 +86,13 @@ impl Desk {
         StdRng::seed_from_u64(self.seed ^ (of << 40))
     }
 
-    fn any(&self, chance: &mut StdRng) -> Channel {
+    fn any_name(&self, chance: &mut StdRng) -> String {
         let members = self.members.lock();
-        channel(&members[chance.random_range(0..members.len())])
+        members[chance.random_range(0..members.len())].clone()
+    }
+
+    fn any(&self, chance: &mut StdRng) -> Channel {
+        channel(&self.any_name(chance))
     }
 
     fn now_ms(&self) -> u64 {
@@ -99,6 +103,11 @@ impl Desk {
 fn channel(member: &str) -> Channel {
     let endpoint = Endpoint::from_shared(client_url(member)).expect("a name makes a URL");
     wire::dial(endpoint.connect_timeout(CALL / 4).timeout(CALL))
+}
+
+/// The response to a call, which fails if it takes longer than [`CALL`].
+async fn response<T>(call: impl Future<Output = Result<tonic::Response<T>, Status>>) -> Result<T, Status> {
+    Ok(timeout(CALL, call).await.map_err(|_| Status::deadline_exceeded("no answer"))??.into_inner())
 }
 
 /// What the host of the clients runs.
@@ -176,8 +185,8 @@ async fn read_all(desk: &Desk, kv: &mut KvClient<Channel>, agreed: bool, begin: 
         ..Default::default()
     };
     let invoked = now_ns(begin);
-    if let Ok(Ok(answer)) = timeout(CALL, kv.range(request)).await
-        && let Some(read) = understood(&answer.into_inner(), invoked, agreed)
+    if let Ok(answer) = response(kv.range(request)).await
+        && let Some(read) = understood(&answer, invoked, agreed)
     {
         desk.ledger.note(format_args!("read of all at {}", read.revision));
         desk.reads.lock().push(read);
@@ -210,21 +219,16 @@ async fn compactor(desk: Arc<Desk>) {
     while !desk.stop.is_cancelled() {
         sleep(Duration::from_millis(chance.random_range(200..700))).await;
         let mut kv = KvClient::new(desk.any(&mut chance));
-        let read = timeout(CALL, kv.range(pb::RangeRequest { key: "x".into(), ..Default::default() })).await;
-        let Ok(Ok(answer)) = read else { continue };
-        let newest = answer.into_inner().header.map_or(0, |header| header.revision);
+        let read = response(kv.range(pb::RangeRequest { key: "x".into(), ..Default::default() })).await;
+        let Ok(answer) = read else { continue };
+        let newest = answer.header.map_or(0, |header| header.revision);
         let revision = newest - chance.random_range(0..30);
         if revision > 1 {
-            let compacted =
-                timeout(CALL, kv.compact(pb::CompactionRequest { revision, physical: false })).await;
-            if matches!(compacted, Ok(Ok(_))) {
+            let request = pb::CompactionRequest { revision, physical: false };
+            if response(kv.compact(request)).await.is_ok() {
                 desk.ledger.note(format_args!("compacted {revision}"));
                 desk.ledger.books().coverage.hit("compactions");
-                let member = {
-                    let members = desk.members.lock();
-                    members[chance.random_range(0..members.len())].clone()
-                };
-                late.spawn(watch_from(desk.clone(), revision, member));
+                late.spawn(watch_from(desk.clone(), revision, desk.any_name(&mut chance)));
             }
         }
     }
@@ -254,8 +258,7 @@ async fn historian(desk: Arc<Desk>, begin: Instant) {
         let revision = (newest - chance.random_range(0..60)).max(1);
         let mut kv = KvClient::new(desk.any(&mut chance));
         let invoked = now_ns(begin);
-        let answer = timeout(CALL, kv.txn(remember(key, value, revision))).await;
-        let header = answer.ok().and_then(Result::ok).and_then(|answer| answer.into_inner().header);
+        let header = response(kv.txn(remember(key, value, revision))).await.ok().and_then(|txn| txn.header);
         let answer = header.map(|header| Answer::Changed { revision: header.revision });
         let call = Call { action: Action::Put { key, value }, answer };
         desk.record.note(Timed { invoked, returned: answer.map(|_| now_ns(begin)), call });
@@ -298,7 +301,6 @@ async fn tenancy(
     (id, number, ttl_s): (i64, usize, i64),
     begin: Instant,
 ) -> Result<(), Status> {
-    let late = |_| Status::deadline_exceeded("no answer");
     let mut leases = LeaseClient::new(desk.any(chance));
     let lease = Lease { key: KEYS + number, ttl_ms: ttl_s as u64 * 1000, ..Lease::default() };
     desk.leases.lock().insert(id, lease);
@@ -309,7 +311,7 @@ async fn tenancy(
     };
     let asked = desk.now_ms();
     let grant = pb::LeaseGrantRequest { ttl: ttl_s, id };
-    timeout(CALL, leases.lease_grant(grant)).await.map_err(late)??;
+    response(leases.lease_grant(grant)).await?;
     change(&|lease| lease.renewed_ms.push(asked));
     desk.ledger.note(format_args!("lease {id} granted"));
     let revision = attach(desk, chance, id, number, begin).await?;
@@ -339,7 +341,7 @@ async fn tenancy(
     if chance.random_range(0..3) == 0 {
         let now = desk.now_ms();
         change(&|lease| lease.given_up_ms = Some(now));
-        timeout(CALL, leases.lease_revoke(pb::LeaseRevokeRequest { id })).await.map_err(late)??;
+        response(leases.lease_revoke(pb::LeaseRevokeRequest { id })).await?;
         desk.ledger.books().coverage.hit("leases revoked");
         return Ok(());
     }
@@ -370,12 +372,8 @@ async fn attach(
         ..Default::default()
     };
     let invoked = now_ns(begin);
-    let answer = timeout(CALL, kv.put(request)).await;
-    let answer = answer.map_err(|_| Status::deadline_exceeded("no answer")).and_then(|answer| answer);
-    let revision = answer
-        .as_ref()
-        .ok()
-        .and_then(|answer| answer.get_ref().header.as_ref().map(|header| header.revision));
+    let answer = response(kv.put(request)).await;
+    let revision = answer.as_ref().ok().and_then(|answer| Some(answer.header.as_ref()?.revision));
     let action = Action::Put { key: KEYS + number, value };
     let call = Call { action, answer: revision.map(|revision| Answer::Changed { revision }) };
     desk.record.note(Timed { invoked, returned: revision.map(|_| now_ns(begin)), call });
@@ -407,9 +405,8 @@ async fn operator(desk: Arc<Desk>, begin: Instant) {
 
 async fn carry_out(desk: &Desk, order: &Order, member: Channel, begin: Instant) -> Result<(), Status> {
     let mut cluster = ClusterClient::new(member.clone());
-    let within = |_| Status::deadline_exceeded("no answer");
     let list = cluster.member_list(pb::MemberListRequest { linearizable: true });
-    let members = timeout(CALL, list).await.map_err(within)??.into_inner().members;
+    let members = response(list).await?.members;
     let find = |name: &str| {
         let url = peer_url(name);
         members.iter().find(|member| member.peer_ur_ls.contains(&url)).map(|member| member.id)
@@ -417,21 +414,19 @@ async fn carry_out(desk: &Desk, order: &Order, member: Channel, begin: Instant) 
     match order {
         Order::Add(name) if find(name).is_none() => {
             let request = pb::MemberAddRequest { peer_ur_ls: vec![peer_url(name)], is_learner: false };
-            timeout(CALL, cluster.member_add(request)).await.map_err(within)??;
+            response(cluster.member_add(request)).await?;
         }
         Order::Add(_) => {}
         Order::Remove(name) => {
             if let Some(id) = find(name) {
-                timeout(CALL, cluster.member_remove(pb::MemberRemoveRequest { id }))
-                    .await
-                    .map_err(within)??;
+                response(cluster.member_remove(pb::MemberRemoveRequest { id })).await?;
             }
         }
         Order::Lead { name, deaf } => {
             if let Some(target_id) = find(name) {
                 let mut maintenance = MaintenanceClient::new(member);
                 let status = maintenance.status(pb::StatusRequest::default());
-                let leads = timeout(CALL, status).await.map_err(within)??.into_inner().leader;
+                let leads = response(status).await?.leader;
                 let leads = members.iter().find(|member| member.id == leads).map(|member| &member.peer_ur_ls);
                 let names = desk.members.lock().clone();
                 let leader =
