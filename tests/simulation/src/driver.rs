@@ -5,6 +5,7 @@ use std::fmt::{self, Debug};
 use std::io::{BufRead, BufReader};
 use std::ops::Range;
 use std::process::{Command, Stdio};
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context, anyhow, bail, ensure};
@@ -13,6 +14,18 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::coverage::Coverage;
+
+/// The first panic of this process. A panic in a task would otherwise go unnoticed.
+pub static PANIC: OnceLock<String> = OnceLock::new();
+
+/// Installs the panic hook that sets [`PANIC`].
+pub fn record_first_panic() {
+    let usual = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        PANIC.get_or_init(|| panic.to_string());
+        usual(panic);
+    }));
+}
 
 /// The outcome of a seed.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]

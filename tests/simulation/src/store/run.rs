@@ -2,10 +2,11 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{OnceLock, mpsc};
+use std::sync::mpsc;
 
 use raft::bugs::Bug;
 
+use crate::driver::{PANIC, record_first_panic};
 use crate::store::cluster::{Cluster, Fate};
 use crate::store::invariants::{convergence, leases, linearizable, reads, watches};
 use crate::store::limits::{BOOT_MS, CALLS_MIN, CONVERGE_MS, SAMPLE_MS, STEP_MAX};
@@ -21,9 +22,6 @@ pub struct Manner {
     pub bug: Option<Bug>,
 }
 
-/// The first panic of this process. Whatever a member does in a task panics where nobody sees it.
-static PANIC: OnceLock<String> = OnceLock::new();
-
 /// How far the simulation of this process has come, in simulated milliseconds.
 static REACHED_MS: AtomicU64 = AtomicU64::new(0);
 
@@ -31,12 +29,7 @@ static REACHED_MS: AtomicU64 = AtomicU64::new(0);
 /// between what is ready) would be another in a second run. The caller has seeded the process's randomness.
 pub fn run(plan: &Plan, manner: Manner) -> Result<Report, Failure> {
     raft::bugs::switch(manner.bug);
-    let usual = std::panic::take_hook();
-    std::panic::set_hook(Box::new(move |panic| {
-        // Only the first counts.
-        drop(PANIC.set(panic.to_string()));
-        usual(panic);
-    }));
+    record_first_panic();
     let plan = plan.clone();
     // On a thread of its own: what libraries keep for each thread must not come from the time before the randomness was seeded.
     let thread = std::thread::Builder::new().name("simulation".into()).stack_size(16 << 20);
@@ -196,10 +189,7 @@ fn step(cluster: &mut Cluster) -> Result<(), String> {
     if let Some(panic) = PANIC.get() {
         return Err(format!("a member panicked: {panic}"));
     }
-    match &cluster.ledger.books().broken {
-        Some(broken) => Err(broken.clone()),
-        None => Ok(()),
-    }
+    cluster.ledger.books().broken.clone().map_or(Ok(()), Err)
 }
 
 /// What can only be said of the whole.

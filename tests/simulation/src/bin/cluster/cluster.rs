@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::net::Ipv4Addr;
 use std::path::Path;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use api::Status;
 use api::objects::Objects;
@@ -12,6 +12,7 @@ use harness::workloads::{Monitor, RunningPod};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use simulation_tests::coverage::Coverage;
+use simulation_tests::driver::{PANIC, record_first_panic};
 use simulation_tests::trace::Trace;
 use simulation_tests::{Failure, HostId, World};
 use store::engine::Engine;
@@ -25,9 +26,6 @@ use crate::{log, plan};
 
 /// The namespace of the driver's own pods, which the workloads do not know.
 pub const OWN_NAMESPACE: &str = "default";
-
-/// The first panic of this process. A task that panics ends where nobody sees it.
-static PANIC: OnceLock<String> = OnceLock::new();
 
 pub struct Cluster {
     pub world: World,
@@ -51,11 +49,7 @@ pub struct Cluster {
 impl Cluster {
     /// Starts servers and nodes. Nothing runs before the first step.
     pub fn new(batch: u64, directory: &Path, loud: bool) -> anyhow::Result<Self> {
-        let usual = std::panic::take_hook();
-        std::panic::set_hook(Box::new(move |panic| {
-            PANIC.get_or_init(|| panic.to_string());
-            usual(panic);
-        }));
+        record_first_panic();
         let (mut world, count) = (World::new(batch), plan::servers(batch));
         make_keys(&directory.join("pki"))?;
         let mut servers: Vec<_> = (0..count)
