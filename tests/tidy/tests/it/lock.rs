@@ -12,17 +12,19 @@ const BANNED: &[(&str, &str)] = &[
     ("serde_yaml", "unmaintained: serde-saphyr"),
 ];
 
+/// Runs a `cargo tree` command, and returns a predicate for the crates that it lists.
+fn built_by(cargo: &mut Command) -> impl Fn(&str) -> bool + use<> {
+    cargo.args(["--edges", "normal,build", "--prefix", "none", "--format", "{p}"]);
+    let output = cargo.current_dir(root()).output().expect("cargo runs");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let tree = String::from_utf8_lossy(&output.stdout).into_owned();
+    move |name: &str| tree.lines().any(|line| line.split(' ').next() == Some(name))
+}
+
 /// The lock file also names optional crates that nobody switches on, so cargo is asked what is built.
 #[test]
 fn no_banned_crate_is_built() {
-    let output = Command::new(env!("CARGO"))
-        .args(["tree", "--workspace", "--edges", "normal,build", "--prefix", "none", "--format", "{p}"])
-        .current_dir(root())
-        .output()
-        .expect("cargo runs");
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let tree = String::from_utf8_lossy(&output.stdout);
-    let built = |name: &str| tree.lines().any(|line| line.split(' ').next() == Some(name));
+    let built = built_by(Command::new(env!("CARGO")).args(["tree", "--workspace"]));
     assert!(built("serde_json"), "the tree is not empty");
     let faults: Vec<String> =
         BANNED.iter().filter(|(name, _)| built(name)).map(|(name, why)| format!("{name}: {why}")).collect();
@@ -46,17 +48,10 @@ const LEAN: &[(&str, &str, &str, &[&str])] = &[
 #[test]
 fn what_is_not_used_is_not_built() {
     for (package, features, needed, unneeded) in LEAN {
-        let output = Command::new(env!("CARGO"))
-            .args(["tree", "--package", package, "--no-default-features", "--features", features])
-            .args(["--edges", "normal,build", "--prefix", "none", "--format", "{p}"])
-            // As an embedder builds: without the flag that unifies the features of the workspace.
-            .env("CARGO_ENCODED_RUSTFLAGS", "")
-            .current_dir(root())
-            .output()
-            .expect("cargo runs");
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        let tree = String::from_utf8_lossy(&output.stdout);
-        let built = |name: &str| tree.lines().any(|line| line.split(' ').next() == Some(name));
+        let mut cargo = Command::new(env!("CARGO"));
+        cargo.args(["tree", "--package", package, "--no-default-features", "--features", features]);
+        // As an embedder builds: without the flag that unifies the features of the workspace.
+        let built = built_by(cargo.env("CARGO_ENCODED_RUSTFLAGS", ""));
         assert!(built(needed), "{package} with {features:?} builds no {needed}");
         for name in *unneeded {
             assert!(!built(name), "{package} with {features:?} builds {name}");
