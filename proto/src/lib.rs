@@ -103,3 +103,16 @@ pub mod pod_resources {
 pub mod kms {
     tonic::include_proto!("v2");
 }
+
+#[cfg(test)]
+mod tests {
+    use prost::Message;
+
+    use crate::etcd::etcdserverpb::PutRequest;
+
+    #[test]
+    fn a_put_has_the_field_numbers_of_etcd() {
+        let put = PutRequest { key: "k".into(), value: "v".into(), lease: 7, ..PutRequest::default() };
+        assert_eq!(put.encode_to_vec(), b"\x0a\x01k\x12\x01v\x18\x07");
+    }
+}

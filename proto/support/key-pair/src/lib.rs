@@ -85,3 +85,13 @@ fn pkcs1(der: &[u8]) -> Option<Vec<u8>> {
     });
     key.ok()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_key_is_p256_whatever_the_default_of_rcgen() {
+        assert_eq!(JwtKey::from_pem(&generate().unwrap().serialize_pem()).unwrap().kind, Kind::P256);
+    }
+}
