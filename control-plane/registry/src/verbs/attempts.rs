@@ -51,7 +51,12 @@ pub(super) async fn until_written<W: Write>(
         true => core.storage.read(&cache, namespace, name).await?,
         false => cache.get(namespace, name),
     };
+    // An attempt that ended in a server error may have been committed. Repeating it is safe only on the same revision: any change may be its own.
+    let mut unanswered: Option<(Option<i64>, Status)> = None;
     for _ in 0..limits::WRITE_ATTEMPTS_MAX {
+        if let Some((_, status)) = unanswered.take_if(|(tried, _)| *tried != revision(&current)) {
+            return Err(status);
+        }
         crate::offload::weigh(current.as_ref().map_or(0, |current| current.json.len())).await;
         let result = match &current {
             Some(current) => write.attempt(current, fresh).await,
@@ -69,8 +74,12 @@ pub(super) async fn until_written<W: Write>(
                 match result {
                     Ok(Attempt::Unchanged(answer)) if is_newest => return Ok(Some(answer)),
                     Err(status) if is_newest && write.is_refused() => return Err(status),
-                    _ => current = newest,
+                    Err(status) if status.code >= 500 => {
+                        unanswered = Some((revision(&current), status));
+                    }
+                    _ => {}
                 }
+                current = newest;
             }
         }
         fresh = true;

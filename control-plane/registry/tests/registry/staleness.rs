@@ -26,6 +26,8 @@ struct Held {
     ranges: bool,
     /// They are refused, as on a full disk.
     puts: bool,
+    /// Transactions are committed, but time out, as when the leader is lost.
+    responses: bool,
 }
 
 struct Link {
@@ -50,7 +52,8 @@ impl Kv for Link {
         }
         // As over a network, other requests go on meanwhile.
         tokio::task::yield_now().await;
-        self.kv.txn(txn).await
+        let result = self.kv.txn(txn).await;
+        if self.held.borrow().responses { Err(Error::Timeout("the leader was lost".into())) } else { result }
     }
 
     async fn watch(&self, watch: Watch) -> Result<WatchStream, Error> {
@@ -111,7 +114,7 @@ async fn c7_a_server_that_is_cut_off_ends_its_watches_with_a_bookmark_and_an_ele
     let world = world().await;
     let (server, hold) = second(&world).await;
     let mut watch = server.watch(&scope("configmaps"), &from(world.kv.revision().0)).await.unwrap();
-    hold.send_replace(Held { quorum: true, changes: true, ranges: true, puts: false });
+    hold.send_replace(Held { quorum: true, changes: true, ranges: true, ..Held::default() });
     tokio::time::sleep(Duration::from_secs(3)).await;
     hold.send_replace(Held::default());
     // Also a pause of the whole process.
@@ -121,7 +124,7 @@ async fn c7_a_server_that_is_cut_off_ends_its_watches_with_a_bookmark_and_an_ele
     assert_eq!(name, "a");
 
     for held in [
-        Held { quorum: true, changes: true, ranges: true, puts: false },
+        Held { quorum: true, changes: true, ranges: true, ..Held::default() },
         Held { changes: true, ..Held::default() },
     ] {
         let began = tokio::time::Instant::now();
@@ -258,4 +261,28 @@ async fn an_apply_or_a_put_that_loses_the_race_to_create_is_an_update() {
     assert_ne!(created.0, created.1);
     let loser = if created.0 { "two" } else { "one" };
     assert_eq!(world.get("endpoints", "e").await.unwrap()["metadata"]["labels"]["writer"], loser);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_committed_write_whose_response_is_lost_is_not_applied_again() {
+    let world = world().await;
+    world
+        .create("configmaps", json!({"metadata": {"name": "a"}, "data": {"x": "1", "y": "2"}}))
+        .await
+        .unwrap();
+    create(&world, "b").await;
+    let (server, hold) = second(&world).await;
+    server.list(&scope("configmaps"), &ListOptions::default()).await.unwrap();
+    hold.send_replace(Held { responses: true, ..Held::default() });
+    let (a, b, options) = (at("configmaps", "a"), at("configmaps", "b"), World::strict());
+
+    let swap = [("x", "t"), ("y", "x"), ("t", "y")].map(
+        |(from, to)| json!({"op": "move", "from": format!("/data/{from}"), "path": format!("/data/{to}")}),
+    );
+    let patched = server.patch(&world.caller, &a, PatchBody::Json(json!(swap)), &options).await;
+    assert_eq!(patched.err().unwrap().code, 504);
+    assert_eq!(world.read(&a).await.unwrap()["data"], json!({"x": "2", "y": "1"}));
+
+    let deleted = server.delete(&world.caller, &b, json!(null), &options).await;
+    assert_eq!(deleted.err().unwrap().code, 504, "the object existed, so this is no 404");
 }
