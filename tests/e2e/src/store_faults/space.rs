@@ -41,7 +41,8 @@ impl SmallDisk {
             if free < BLOCK {
                 return Ok(());
             }
-            match self.grow(free) {
+            // In small steps: a failed allocation is undone, and a server would take the returned space for the end of the filling.
+            match self.grow(free.min(1 << 20)) {
                 Ok(()) => {}
                 // The member was faster: less is left now.
                 Err(error) if error.kind() == io::ErrorKind::StorageFull => {}
