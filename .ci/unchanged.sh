@@ -18,7 +18,7 @@ forget_later_builds() {
 restore_times() {
 	local path
 	find "$kept" -mindepth 1 -printf '%P\0' | while IFS= read -r -d '' path; do
-		if diff -rq "$kept/$path" "$path" >/dev/null 2>&1; then touch -r "$kept/$path" "$path"; fi
+		if diff -rq "$kept/$path" "$path" >/dev/null 2>&1; then touch -r "$kept/$path" "$path"; else touch -ch "$path"; fi
 	done
 }
 

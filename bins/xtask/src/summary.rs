@@ -1,5 +1,6 @@
 //! Counts passed, failed and skipped tests.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use serde_json::Value;
@@ -11,8 +12,8 @@ use crate::machine::is_ci;
 pub struct Summary {
     passed: usize,
     failed: Vec<String>,
-    /// Each test's name, and what the machine lacks for it.
-    skipped: Vec<(String, String)>,
+    /// Each test's name, and the reason.
+    skipped: BTreeMap<String, String>,
 }
 
 impl Summary {
@@ -27,7 +28,8 @@ impl Summary {
             };
             let name = format!("{} {test}", binary.split("::").next().unwrap_or(binary));
             match (event["event"].as_str(), skips.iter().find(|(skipped, _)| *skipped == name)) {
-                (Some("started" | "ignored"), _) => {}
+                (Some("started"), _) => {}
+                (Some("ignored"), _) => _ = summary.skipped.insert(name, "runs only on demand".to_owned()),
                 (Some("ok"), Some((_, lacking))) => summary.skip(&name, lacking),
                 (Some("ok"), None) => summary.passed += 1,
                 _ => summary.failed.push(name),
@@ -38,7 +40,7 @@ impl Summary {
 
     /// Records that a test did not run because the machine lacks something.
     pub fn skip(&mut self, name: &str, lacking: &str) {
-        self.skipped.push((name.to_owned(), lacking.to_owned()));
+        self.skipped.insert(name.to_owned(), format!("the machine lacks {lacking}"));
     }
 
     /// The result of a step whose tool is missing: skipped, or an error in CI.
@@ -68,8 +70,8 @@ impl Summary {
 
 impl fmt::Display for Summary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (name, lacking) in &self.skipped {
-            writeln!(f, "skipped: {name}: the machine lacks {lacking}")?;
+        for (name, reason) in &self.skipped {
+            writeln!(f, "skipped: {name}: {reason}")?;
         }
         for name in &self.failed {
             writeln!(f, "FAILED: {name}")?;

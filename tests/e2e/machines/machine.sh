@@ -18,7 +18,8 @@
 # The kernel is the host's: the clock, modules and sysctls outside net.* cannot be changed.
 set -euo pipefail
 self=$(realpath "$0")
-cache=${MACHINES_CACHE:-${CARGO_TARGET_DIR:-$(dirname "$self")/../../../target}/machines}
+# Not in the target directory, where files that belong to root would make `cargo clean` fail.
+cache=${MACHINES_CACHE:-/var/cache/kontiki-machines}
 packages=systemd-sysv,dbus,sudo,procps,kmod,nftables,iproute2,iputils-ping,curl,ca-certificates,openssl,jq,busybox-static,socat,redis-tools
 # Count this up with each change of what `bootstrap` makes.
 root=$(realpath -m "$cache/root-1")
