@@ -5,8 +5,13 @@ use std::{collections::BTreeSet, fs, os::unix::fs::MetadataExt as _, path::Path}
 use super::Obstacle;
 
 /// The shared libraries in `maps`, the text of `/proc/PID/maps`, that a user other than root can replace.
-pub(super) fn replaceable(maps: &str) -> Vec<Obstacle> {
+///
+/// Those in `preload`, the value of `LD_PRELOAD`, do not count: the service does not inherit this process's environment.
+pub(super) fn replaceable(maps: &str, preload: &str) -> Vec<Obstacle> {
+    let preloaded: Vec<_> =
+        preload.split([' ', ':']).map(|path| operations::files::resolve(Path::new(path))).collect();
     let paths = maps.lines().filter_map(|line| Some(Path::new(&line[line.find('/')?..])));
+    let paths = paths.filter(|path| !preloaded.contains(&path.to_path_buf()));
     let is_library =
         |path: &&Path| path.file_name().is_some_and(|name| name.to_string_lossy().contains(".so"));
     let is_exposed = |path: &&Path| {
@@ -44,9 +49,11 @@ mod tests {
             "/tmp/a b/librocksdb.so.11",
             "/tmp/a b/librocksdb.so.11",
             "/usr/lib/libc.so.6",
+            "/tmp/preloaded.so",
             "[heap]",
         ];
-        let found = replaceable(&paths.map(|path| format!("7f00-7f10 r-xp 0 fe:00 7   {path}\n")).concat());
+        let maps = paths.map(|path| format!("7f00-7f10 r-xp 0 fe:00 7   {path}\n")).concat();
+        let found = replaceable(&maps, "/tmp/preloaded.so");
         assert!(
             matches!(&found[..], [Obstacle::ReplaceableLibrary { writable, .. }] if writable == "/tmp"),
             "{found:?}"

@@ -33,7 +33,8 @@ pub fn check(config: &Config) -> Result<(), Error> {
         return Err(Error::NoSystemd);
     }
     let maps = operations::files::read(Path::new("/proc/self/maps"))?;
-    let mut faults = super::libraries::replaceable(&String::from_utf8_lossy(&maps));
+    let preload = std::env::var("LD_PRELOAD").unwrap_or_default();
+    let mut faults = super::libraries::replaceable(&String::from_utf8_lossy(&maps), &preload);
     if config.has(Role::Agent) {
         for (binary, package) in NODE_BINARIES {
             if !has_binary(binary) {
