@@ -39,14 +39,14 @@ test: console ## Run unit tests, simulations and tests of real clusters
 
 check: build ## Check formatting, lints, documentation, licenses and packaging
 	@$(SETUP) check book
-	@$(ROCKSDB) cargo xtask verify check
+	@$(ROCKSDB) cargo xtask verify check $(if $(ONLY),--only "$(ONLY)")
 
 test-all: TIERS := test
 test-all: test-extended ## Run `make test` and `make test-extended`
 
 test-extended: console ## Test with systemd machines, a browser, third-party software and an external crate
 	@$(SETUP) test extended
-	@$(ROCKSDB) cargo xtask verify $(TIERS) extended
+	@$(ROCKSDB) cargo xtask verify $(TIERS) extended $(if $(ONLY),--only "$(ONLY)")
 
 test-machines: release ## Try Debian's kernel (in qemu), firewalls, a balancer and a registry
 	@$(SETUP) test extended
