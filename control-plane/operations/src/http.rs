@@ -105,7 +105,7 @@ impl Error {
     }
 }
 
-/// Connects anew for every question.
+/// Opens a new connection for each request.
 ///
 /// Every server of a cluster, and no node, has a certificate for the name `localhost`. That name is checked, so a
 /// server may be asked under any address.

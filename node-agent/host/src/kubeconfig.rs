@@ -195,7 +195,7 @@ pub fn at_moment(kubeconfig: &Kubeconfig, at: Moment) -> Result<Value, Error> {
     }))
 }
 
-/// The address of a server at a moment, in the place of one that it may name already.
+/// The server URL for a point in time, replacing any that the URL already names.
 pub fn address_at(url: &str, at: Moment) -> String {
     let server = url.split_once(past::PREFIX).map_or(url, |(server, _)| server);
     format!("{}{}{at}", server.trim_end_matches('/'), past::PREFIX)

@@ -17,7 +17,7 @@ pub enum Need {
     Program(&'static str),
     /// The program `wg`, and the kernel's module or `wireguard-go`.
     WireGuard,
-    /// Somebody else's client, by its place in the folder `KONTIKI_PEERS` is in.
+    /// A third-party client, by its path in the tools directory that contains `KONTIKI_PEERS`.
     Peer(&'static str),
 }
 

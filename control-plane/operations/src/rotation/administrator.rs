@@ -16,7 +16,7 @@ const USER: &str = "kontiki-rotate";
 const POLL: Duration = Duration::from_millis(500);
 /// The same in a phase that has taken long.
 const SLOW_POLL: Duration = Duration::from_secs(5);
-/// Time after which a phase has taken long, and whoever holds it up is named. Servers need eleven seconds.
+/// Time after which the machines that delay a phase are reported. Servers need eleven seconds.
 const PHASE_USUAL: Duration = Duration::from_secs(20);
 /// How long the server may be away or fail before the command gives up.
 const PATIENCE: Duration = Duration::from_secs(60);
