@@ -215,14 +215,13 @@ pub enum Op {
 impl Op {
     /// A plain write.
     pub fn put(key: impl Into<Bytes>, value: impl Into<Bytes>) -> Self {
-        Self::Put {
-            key: key.into(),
-            value: value.into(),
-            lease: LeaseId(0),
-            prev_kv: false,
-            ignore_value: false,
-            ignore_lease: false,
-        }
+        Self::put_leased(key, value, LeaseId(0))
+    }
+
+    /// A put that attaches the key to a lease.
+    pub fn put_leased(key: impl Into<Bytes>, value: impl Into<Bytes>, lease: LeaseId) -> Self {
+        let (key, value) = (key.into(), value.into());
+        Self::Put { key, value, lease, prev_kv: false, ignore_value: false, ignore_lease: false }
     }
 
     /// A plain delete of one key.

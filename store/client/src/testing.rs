@@ -244,15 +244,8 @@ async fn nested_transactions_decide_before_they_write(kv: &impl Kv) {
 
 async fn a_refused_transaction_changes_nothing(kv: &impl Kv) {
     put(kv, "a", "1").await;
-    let with_lease = |lease| Op::Put {
-        key: "x".into(),
-        value: "1".into(),
-        lease: LeaseId(lease),
-        prev_kv: false,
-        ignore_value: false,
-        ignore_lease: false,
-    };
-    let no_lease = kv.txn(Txn { success: vec![Op::put("b", "1"), with_lease(99)], ..Txn::default() }).await;
+    let leased = put_leased("x", 99);
+    let no_lease = kv.txn(Txn { success: vec![Op::put("b", "1"), leased], ..Txn::default() }).await;
     assert!(matches!(no_lease, Err(Error::LeaseNotFound)), "{no_lease:?}");
     let future = Range { revision: Revision(99), ..Range::new(KeyRange::Key("a".into())) };
     let ahead = kv.txn(Txn { success: vec![Op::put("b", "1"), Op::Range(future)], ..Txn::default() }).await;
@@ -399,12 +392,5 @@ async fn an_expired_lease_deletes_its_keys(kv: &impl Kv) {
 }
 
 fn put_leased(key: &'static str, lease: i64) -> Op {
-    Op::Put {
-        key: key.into(),
-        value: "1".into(),
-        lease: LeaseId(lease),
-        prev_kv: false,
-        ignore_value: false,
-        ignore_lease: false,
-    }
+    Op::put_leased(key, "1", LeaseId(lease))
 }

@@ -22,14 +22,7 @@ fn queue_key(leader: Option<pb::LeaderKey>) -> Result<QueueKey, Status> {
 
 impl Api {
     async fn proclaim_value(&self, key: &QueueKey, value: bytes::Bytes) -> Result<Revision, Status> {
-        let put = Op::Put {
-            key: key.key.clone(),
-            value,
-            lease: key.lease,
-            prev_kv: false,
-            ignore_value: false,
-            ignore_lease: false,
-        };
+        let put = Op::put_leased(key.key.clone(), value, key.lease);
         let txn = Txn { compare: vec![key.exists()], success: vec![put], failure: vec![] };
         let result = self.handle.txn(txn).await.map_err(error::status)?;
         if !result.succeeded {

@@ -86,14 +86,7 @@ impl QueueKey {
             given => given,
         };
         let key = Bytes::from([name, format!("/{:x}", lease.0).as_bytes()].concat());
-        let put = Op::Put {
-            key: key.clone(),
-            value: value.clone(),
-            lease,
-            prev_kv: false,
-            ignore_value: false,
-            ignore_lease: false,
-        };
+        let put = Op::put_leased(key.clone(), value.clone(), lease);
         let absent = created_at(&key, Revision(0));
         let again = Op::Put {
             key: key.clone(),

@@ -77,14 +77,7 @@ impl Commit for Live<'_> {
         side: Side,
     ) -> Result<Outcome, Status> {
         let stored = codec::encode_with(object.object(), object.managed_fields())?;
-        let put = Op::Put {
-            key: key.clone(),
-            value: stored.clone(),
-            lease: LeaseId(lease),
-            prev_kv: false,
-            ignore_value: false,
-            ignore_lease: false,
-        };
+        let put = Op::put_leased(key.clone(), stored.clone(), LeaseId(lease));
         self.run(key, expected, put, side, stored).await
     }
 
