@@ -6,7 +6,7 @@ use store_client::{Denial, Error};
 use tonic::{Request, Response, Status};
 
 use super::authentication::Allow;
-use super::{Api, error};
+use super::{Answer, Api, error};
 use crate::auth::password::Hashed;
 use crate::auth::{Change, Permission, PermissionKind, ROOT, State};
 use crate::limits::NAME_BYTES_MAX;
@@ -54,10 +54,7 @@ fn permissions(state: &State, role: &str) -> Result<Vec<Permission>, Denial> {
 
 #[tonic::async_trait]
 impl pb::auth_server::Auth for Api {
-    async fn auth_enable(
-        &self,
-        request: Request<pb::AuthEnableRequest>,
-    ) -> Result<Response<pb::AuthEnableResponse>, Status> {
+    async fn auth_enable(&self, request: Request<pb::AuthEnableRequest>) -> Answer<pb::AuthEnableResponse> {
         self.change(&request, Change::Enable).await?;
         Ok(Response::new(pb::AuthEnableResponse { header: self.header_now() }))
     }
@@ -65,15 +62,12 @@ impl pb::auth_server::Auth for Api {
     async fn auth_disable(
         &self,
         request: Request<pb::AuthDisableRequest>,
-    ) -> Result<Response<pb::AuthDisableResponse>, Status> {
+    ) -> Answer<pb::AuthDisableResponse> {
         self.change(&request, Change::Disable).await?;
         Ok(Response::new(pb::AuthDisableResponse { header: self.header_now() }))
     }
 
-    async fn auth_status(
-        &self,
-        request: Request<pb::AuthStatusRequest>,
-    ) -> Result<Response<pb::AuthStatusResponse>, Status> {
+    async fn auth_status(&self, request: Request<pb::AuthStatusRequest>) -> Answer<pb::AuthStatusResponse> {
         let api = self.authorize(&request, Allow::Root).await?;
         let read = |state: &State, _: &_| Ok((state.enabled, state.revision));
         let (enabled, auth_revision) = api.handle.auth().read(read).await.map_err(error::status)?;
@@ -85,7 +79,7 @@ impl pb::auth_server::Auth for Api {
     async fn authenticate(
         &self,
         request: Request<pb::AuthenticateRequest>,
-    ) -> Result<Response<pb::AuthenticateResponse>, Status> {
+    ) -> Answer<pb::AuthenticateResponse> {
         let pb::AuthenticateRequest { name, password } = request.into_inner();
         let token = self.handle.auth().authenticate(&name, &password).await.map_err(|error| {
             if let Error::Denied(Denial::Failed) = error {
@@ -103,7 +97,7 @@ impl pb::auth_server::Auth for Api {
     async fn user_add(
         &self,
         mut request: Request<pb::AuthUserAddRequest>,
-    ) -> Result<Response<pb::AuthUserAddResponse>, Status> {
+    ) -> Answer<pb::AuthUserAddResponse> {
         let pb::AuthUserAddRequest { name, password, options, .. } = std::mem::take(request.get_mut());
         let api = self.authorize(&request, Allow::Root).await?;
         let password = match options.is_some_and(|options| options.no_password) {
@@ -114,10 +108,7 @@ impl pb::auth_server::Auth for Api {
         Ok(Response::new(pb::AuthUserAddResponse { header: self.header_now() }))
     }
 
-    async fn user_get(
-        &self,
-        request: Request<pb::AuthUserGetRequest>,
-    ) -> Result<Response<pb::AuthUserGetResponse>, Status> {
+    async fn user_get(&self, request: Request<pb::AuthUserGetRequest>) -> Answer<pb::AuthUserGetResponse> {
         let api = self.authorize(&request, Allow::AnyUser).await?;
         let name = request.into_inner().name;
         let roles = api.handle.auth().read(|state, caller| {
@@ -128,10 +119,7 @@ impl pb::auth_server::Auth for Api {
         Ok(Response::new(pb::AuthUserGetResponse { header: api.header_now(), roles }))
     }
 
-    async fn user_list(
-        &self,
-        request: Request<pb::AuthUserListRequest>,
-    ) -> Result<Response<pb::AuthUserListResponse>, Status> {
+    async fn user_list(&self, request: Request<pb::AuthUserListRequest>) -> Answer<pb::AuthUserListResponse> {
         let api = self.authorize(&request, Allow::Root).await?;
         let users = api.handle.auth().read(|state, caller| {
             state.root(caller)?;
@@ -144,7 +132,7 @@ impl pb::auth_server::Auth for Api {
     async fn user_delete(
         &self,
         mut request: Request<pb::AuthUserDeleteRequest>,
-    ) -> Result<Response<pb::AuthUserDeleteResponse>, Status> {
+    ) -> Answer<pb::AuthUserDeleteResponse> {
         let name = std::mem::take(&mut request.get_mut().name);
         self.change(&request, Change::UserDelete(name)).await?;
         Ok(Response::new(pb::AuthUserDeleteResponse { header: self.header_now() }))
@@ -153,7 +141,7 @@ impl pb::auth_server::Auth for Api {
     async fn user_change_password(
         &self,
         mut request: Request<pb::AuthUserChangePasswordRequest>,
-    ) -> Result<Response<pb::AuthUserChangePasswordResponse>, Status> {
+    ) -> Answer<pb::AuthUserChangePasswordResponse> {
         let pb::AuthUserChangePasswordRequest { name, password, .. } = std::mem::take(request.get_mut());
         let api = self.authorize(&request, Allow::Root).await?;
         // An empty password means that nobody can log in as this user, also not with an empty password.
@@ -168,7 +156,7 @@ impl pb::auth_server::Auth for Api {
     async fn user_grant_role(
         &self,
         mut request: Request<pb::AuthUserGrantRoleRequest>,
-    ) -> Result<Response<pb::AuthUserGrantRoleResponse>, Status> {
+    ) -> Answer<pb::AuthUserGrantRoleResponse> {
         let pb::AuthUserGrantRoleRequest { user, role } = std::mem::take(request.get_mut());
         self.change(&request, Change::UserGrant { name: user, role }).await?;
         Ok(Response::new(pb::AuthUserGrantRoleResponse { header: self.header_now() }))
@@ -177,7 +165,7 @@ impl pb::auth_server::Auth for Api {
     async fn user_revoke_role(
         &self,
         mut request: Request<pb::AuthUserRevokeRoleRequest>,
-    ) -> Result<Response<pb::AuthUserRevokeRoleResponse>, Status> {
+    ) -> Answer<pb::AuthUserRevokeRoleResponse> {
         let pb::AuthUserRevokeRoleRequest { name, role } = std::mem::take(request.get_mut());
         self.change(&request, Change::UserRevoke { name, role }).await?;
         Ok(Response::new(pb::AuthUserRevokeRoleResponse { header: self.header_now() }))
@@ -186,16 +174,13 @@ impl pb::auth_server::Auth for Api {
     async fn role_add(
         &self,
         mut request: Request<pb::AuthRoleAddRequest>,
-    ) -> Result<Response<pb::AuthRoleAddResponse>, Status> {
+    ) -> Answer<pb::AuthRoleAddResponse> {
         let name = std::mem::take(&mut request.get_mut().name);
         self.change(&request, Change::RoleAdd(name)).await?;
         Ok(Response::new(pb::AuthRoleAddResponse { header: self.header_now() }))
     }
 
-    async fn role_get(
-        &self,
-        request: Request<pb::AuthRoleGetRequest>,
-    ) -> Result<Response<pb::AuthRoleGetResponse>, Status> {
+    async fn role_get(&self, request: Request<pb::AuthRoleGetRequest>) -> Answer<pb::AuthRoleGetResponse> {
         let api = self.authorize(&request, Allow::AnyUser).await?;
         let role = request.into_inner().role;
         let found = api.handle.auth().read(|state, caller| {
@@ -206,10 +191,7 @@ impl pb::auth_server::Auth for Api {
         Ok(Response::new(pb::AuthRoleGetResponse { header: api.header_now(), perm }))
     }
 
-    async fn role_list(
-        &self,
-        request: Request<pb::AuthRoleListRequest>,
-    ) -> Result<Response<pb::AuthRoleListResponse>, Status> {
+    async fn role_list(&self, request: Request<pb::AuthRoleListRequest>) -> Answer<pb::AuthRoleListResponse> {
         let api = self.authorize(&request, Allow::Root).await?;
         let roles = api.handle.auth().read(|state, caller| {
             state.root(caller)?;
@@ -222,7 +204,7 @@ impl pb::auth_server::Auth for Api {
     async fn role_delete(
         &self,
         mut request: Request<pb::AuthRoleDeleteRequest>,
-    ) -> Result<Response<pb::AuthRoleDeleteResponse>, Status> {
+    ) -> Answer<pb::AuthRoleDeleteResponse> {
         let name = std::mem::take(&mut request.get_mut().role);
         self.change(&request, Change::RoleDelete(name)).await?;
         Ok(Response::new(pb::AuthRoleDeleteResponse { header: self.header_now() }))
@@ -231,7 +213,7 @@ impl pb::auth_server::Auth for Api {
     async fn role_grant_permission(
         &self,
         mut request: Request<pb::AuthRoleGrantPermissionRequest>,
-    ) -> Result<Response<pb::AuthRoleGrantPermissionResponse>, Status> {
+    ) -> Answer<pb::AuthRoleGrantPermissionResponse> {
         let pb::AuthRoleGrantPermissionRequest { name, perm } = std::mem::take(request.get_mut());
         let api = self.authorize(&request, Allow::Root).await?;
         let grant = Change::RoleGrant { name, permission: permission(perm)? };
@@ -242,7 +224,7 @@ impl pb::auth_server::Auth for Api {
     async fn role_revoke_permission(
         &self,
         mut request: Request<pb::AuthRoleRevokePermissionRequest>,
-    ) -> Result<Response<pb::AuthRoleRevokePermissionResponse>, Status> {
+    ) -> Answer<pb::AuthRoleRevokePermissionResponse> {
         let pb::AuthRoleRevokePermissionRequest { role, key, range_end } = std::mem::take(request.get_mut());
         self.change(&request, Change::RoleRevoke { name: role, key, range_end }).await?;
         Ok(Response::new(pb::AuthRoleRevokePermissionResponse { header: self.header_now() }))

@@ -5,7 +5,7 @@ use raft::{Member, MemberId};
 use tonic::{Request, Response, Status};
 
 use super::authentication::Allow;
-use super::{Api, error};
+use super::{Answer, Api, error};
 
 fn member_response(id: MemberId, member: &Member, voter: bool) -> pb::Member {
     pb::Member {
@@ -43,10 +43,7 @@ impl Api {
 
 #[tonic::async_trait]
 impl pb::cluster_server::Cluster for Api {
-    async fn member_add(
-        &self,
-        request: Request<pb::MemberAddRequest>,
-    ) -> Result<Response<pb::MemberAddResponse>, Status> {
+    async fn member_add(&self, request: Request<pb::MemberAddRequest>) -> Answer<pb::MemberAddResponse> {
         self.authorize(&request, Allow::Root).await?;
         let pb::MemberAddRequest { peer_ur_ls, is_learner, .. } = request.into_inner();
         let added = self.handle.members().add(peer_url(peer_ur_ls)?, is_learner).await;
@@ -61,7 +58,7 @@ impl pb::cluster_server::Cluster for Api {
     async fn member_remove(
         &self,
         request: Request<pb::MemberRemoveRequest>,
-    ) -> Result<Response<pb::MemberRemoveResponse>, Status> {
+    ) -> Answer<pb::MemberRemoveResponse> {
         self.authorize(&request, Allow::Root).await?;
         let id = MemberId(request.into_inner().id);
         self.handle.members().remove(id).await.map_err(error::membership)?;
@@ -71,7 +68,7 @@ impl pb::cluster_server::Cluster for Api {
     async fn member_update(
         &self,
         request: Request<pb::MemberUpdateRequest>,
-    ) -> Result<Response<pb::MemberUpdateResponse>, Status> {
+    ) -> Answer<pb::MemberUpdateResponse> {
         self.authorize(&request, Allow::Root).await?;
         let pb::MemberUpdateRequest { id, peer_ur_ls } = request.into_inner();
         let updated = self.handle.members().update(MemberId(id), peer_url(peer_ur_ls)?).await;
@@ -79,10 +76,7 @@ impl pb::cluster_server::Cluster for Api {
         Ok(Response::new(pb::MemberUpdateResponse { header: self.header_now(), members: self.members() }))
     }
 
-    async fn member_list(
-        &self,
-        request: Request<pb::MemberListRequest>,
-    ) -> Result<Response<pb::MemberListResponse>, Status> {
+    async fn member_list(&self, request: Request<pb::MemberListRequest>) -> Answer<pb::MemberListResponse> {
         self.authorize(&request, Allow::AnyUser).await?;
         if request.into_inner().linearizable {
             // Clients connect to the URLs in this list, so those of the member that answers should not be missing.
@@ -95,7 +89,7 @@ impl pb::cluster_server::Cluster for Api {
     async fn member_promote(
         &self,
         request: Request<pb::MemberPromoteRequest>,
-    ) -> Result<Response<pb::MemberPromoteResponse>, Status> {
+    ) -> Answer<pb::MemberPromoteResponse> {
         self.authorize(&request, Allow::Root).await?;
         let id = MemberId(request.into_inner().id);
         self.handle.members().promote(id).await.map_err(error::membership)?;
@@ -111,38 +105,26 @@ const NOT_HERE: &str = "kontiki: members are changed at the client URLs of a mem
 
 #[tonic::async_trait]
 impl pb::cluster_server::Cluster for ReadOnly {
-    async fn member_list(
-        &self,
-        request: Request<pb::MemberListRequest>,
-    ) -> Result<Response<pb::MemberListResponse>, Status> {
+    async fn member_list(&self, request: Request<pb::MemberListRequest>) -> Answer<pb::MemberListResponse> {
         self.0.member_list(request).await
     }
 
-    async fn member_add(
-        &self,
-        _: Request<pb::MemberAddRequest>,
-    ) -> Result<Response<pb::MemberAddResponse>, Status> {
+    async fn member_add(&self, _: Request<pb::MemberAddRequest>) -> Answer<pb::MemberAddResponse> {
         Err(Status::permission_denied(NOT_HERE))
     }
 
-    async fn member_remove(
-        &self,
-        _: Request<pb::MemberRemoveRequest>,
-    ) -> Result<Response<pb::MemberRemoveResponse>, Status> {
+    async fn member_remove(&self, _: Request<pb::MemberRemoveRequest>) -> Answer<pb::MemberRemoveResponse> {
         Err(Status::permission_denied(NOT_HERE))
     }
 
-    async fn member_update(
-        &self,
-        _: Request<pb::MemberUpdateRequest>,
-    ) -> Result<Response<pb::MemberUpdateResponse>, Status> {
+    async fn member_update(&self, _: Request<pb::MemberUpdateRequest>) -> Answer<pb::MemberUpdateResponse> {
         Err(Status::permission_denied(NOT_HERE))
     }
 
     async fn member_promote(
         &self,
         _: Request<pb::MemberPromoteRequest>,
-    ) -> Result<Response<pb::MemberPromoteResponse>, Status> {
+    ) -> Answer<pb::MemberPromoteResponse> {
         Err(Status::permission_denied(NOT_HERE))
     }
 }

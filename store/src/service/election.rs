@@ -10,7 +10,7 @@ use tonic::{Request, Response, Status};
 
 use super::authentication::Allow;
 use super::wait_queue::{self, QueueKey};
-use super::{Api, error};
+use super::{Answer, Api, error};
 
 /// The revisions at which the key of the leader that was sent last was created and changed.
 type Seen = Option<(Revision, Revision)>;
@@ -61,10 +61,7 @@ impl Api {
 impl pb::election_server::Election for Api {
     /// Answers when the caller leads. If the caller is a candidate already, with the same lease, this changes its
     /// value.
-    async fn campaign(
-        &self,
-        request: Request<pb::CampaignRequest>,
-    ) -> Result<Response<pb::CampaignResponse>, Status> {
+    async fn campaign(&self, request: Request<pb::CampaignRequest>) -> Answer<pb::CampaignResponse> {
         let api = self.authorize(&request, Allow::ByKeys).await?;
         let pb::CampaignRequest { name, lease, value } = request.into_inner();
         let (key, guard) =
@@ -74,20 +71,14 @@ impl pb::election_server::Election for Api {
         Ok(Response::new(pb::CampaignResponse { header: self.header(revision), leader: Some(leader) }))
     }
 
-    async fn proclaim(
-        &self,
-        request: Request<pb::ProclaimRequest>,
-    ) -> Result<Response<pb::ProclaimResponse>, Status> {
+    async fn proclaim(&self, request: Request<pb::ProclaimRequest>) -> Answer<pb::ProclaimResponse> {
         let api = self.authorize(&request, Allow::ByKeys).await?;
         let request = request.into_inner();
         let revision = api.proclaim_value(&queue_key(request.leader)?, request.value).await?;
         Ok(Response::new(pb::ProclaimResponse { header: self.header(revision) }))
     }
 
-    async fn leader(
-        &self,
-        request: Request<pb::LeaderRequest>,
-    ) -> Result<Response<pb::LeaderResponse>, Status> {
+    async fn leader(&self, request: Request<pb::LeaderRequest>) -> Answer<pb::LeaderResponse> {
         let api = self.authorize(&request, Allow::ByKeys).await?;
         let name = request.into_inner().name;
         let (revision, first) = wait_queue::first(&api.handle, &name).await.map_err(error::status)?;
@@ -100,10 +91,7 @@ impl pb::election_server::Election for Api {
 
     /// Sends each leader and each value, from the present one on. As in etcd, a value that is replaced at once may be
     /// left out.
-    async fn observe(
-        &self,
-        request: Request<pb::LeaderRequest>,
-    ) -> Result<Response<Self::ObserveStream>, Status> {
+    async fn observe(&self, request: Request<pb::LeaderRequest>) -> Answer<Self::ObserveStream> {
         let api = self.authorize(&request, Allow::ByKeys).await?.into_owned();
         let name = request.into_inner().name;
         let news = stream::try_unfold(None, move |seen| {
@@ -113,10 +101,7 @@ impl pb::election_server::Election for Api {
         Ok(Response::new(Box::pin(news)))
     }
 
-    async fn resign(
-        &self,
-        request: Request<pb::ResignRequest>,
-    ) -> Result<Response<pb::ResignResponse>, Status> {
+    async fn resign(&self, request: Request<pb::ResignRequest>) -> Answer<pb::ResignResponse> {
         let api = self.authorize(&request, Allow::ByKeys).await?;
         let key = queue_key(request.into_inner().leader)?;
         let revision = key.delete(&api.handle).await.map_err(error::status)?;

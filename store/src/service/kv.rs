@@ -10,7 +10,7 @@ use store_client::{Error, KeyRange, Kv, Op, OpResult, Range, Revision, Txn, TxnR
 use tonic::{Request, Response, Status};
 
 use super::authentication::Allow;
-use super::{Api, convert, error};
+use super::{Answer, Api, convert, error};
 use crate::limits::RANGE_STREAM_KEYS;
 
 impl Api {
@@ -37,7 +37,7 @@ fn mismatch() -> Status {
 
 #[tonic::async_trait]
 impl pb::kv_server::Kv for Api {
-    async fn range(&self, request: Request<pb::RangeRequest>) -> Result<Response<pb::RangeResponse>, Status> {
+    async fn range(&self, request: Request<pb::RangeRequest>) -> Answer<pb::RangeResponse> {
         let api = self.authorize_if_local(&request, Allow::ByKeys, request.get_ref().serializable).await?;
         let (range, shaping) = convert::range(request.into_inner())?;
         let mut result = api.handle.range(range).await.map_err(error::status)?;
@@ -49,10 +49,7 @@ impl pb::kv_server::Kv for Api {
 
     type RangeStreamStream = Pin<Box<dyn Stream<Item = Result<pb::RangeStreamResponse, Status>> + Send>>;
 
-    async fn range_stream(
-        &self,
-        request: Request<pb::RangeRequest>,
-    ) -> Result<Response<Self::RangeStreamStream>, Status> {
+    async fn range_stream(&self, request: Request<pb::RangeRequest>) -> Answer<Self::RangeStreamStream> {
         let local = request.get_ref().serializable;
         let api = self.authorize_if_local(&request, Allow::ByKeys, local).await?.into_owned();
         let (range, shaping) = convert::range(request.into_inner())?;
@@ -67,7 +64,7 @@ impl pb::kv_server::Kv for Api {
         Ok(Response::new(Box::pin(pages)))
     }
 
-    async fn put(&self, request: Request<pb::PutRequest>) -> Result<Response<pb::PutResponse>, Status> {
+    async fn put(&self, request: Request<pb::PutRequest>) -> Answer<pb::PutResponse> {
         let api = self.authorize(&request, Allow::ByKeys).await?;
         let request = request.into_inner();
         api.check_size(&request)?;
@@ -83,7 +80,7 @@ impl pb::kv_server::Kv for Api {
     async fn delete_range(
         &self,
         request: Request<pb::DeleteRangeRequest>,
-    ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
+    ) -> Answer<pb::DeleteRangeResponse> {
         let api = self.authorize(&request, Allow::ByKeys).await?;
         match only(api.run_one(convert::delete(request.into_inner())?).await?) {
             (revision, Some(OpResult::Delete { deleted, prev_kvs })) => {
@@ -97,7 +94,7 @@ impl pb::kv_server::Kv for Api {
         }
     }
 
-    async fn txn(&self, request: Request<pb::TxnRequest>) -> Result<Response<pb::TxnResponse>, Status> {
+    async fn txn(&self, request: Request<pb::TxnRequest>) -> Answer<pb::TxnResponse> {
         let api = self.authorize(&request, Allow::ByKeys).await?;
         let request = request.into_inner();
         self.check_size(&request)?;
@@ -106,10 +103,7 @@ impl pb::kv_server::Kv for Api {
         Ok(Response::new(convert::txn_response(self.header(result.revision), result, &shaping)))
     }
 
-    async fn compact(
-        &self,
-        request: Request<pb::CompactionRequest>,
-    ) -> Result<Response<pb::CompactionResponse>, Status> {
+    async fn compact(&self, request: Request<pb::CompactionRequest>) -> Answer<pb::CompactionResponse> {
         let api = self.authorize(&request, Allow::Root).await?;
         let pb::CompactionRequest { revision, physical } = request.into_inner();
         api.handle.compact(Revision(revision)).await.map_err(error::status)?;

@@ -9,7 +9,7 @@ use store_client::{Error, Kv, LeaseId};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::authentication::{Allow, leader_lost, needs_leader};
-use super::{Api, error};
+use super::{Answer, Api, error};
 use crate::limits::KEEP_ALIVES_PER_STREAM;
 
 impl Api {
@@ -29,10 +29,7 @@ impl Api {
 
 #[tonic::async_trait]
 impl pb::lease_server::Lease for Api {
-    async fn lease_grant(
-        &self,
-        request: Request<pb::LeaseGrantRequest>,
-    ) -> Result<Response<pb::LeaseGrantResponse>, Status> {
+    async fn lease_grant(&self, request: Request<pb::LeaseGrantRequest>) -> Answer<pb::LeaseGrantResponse> {
         let api = self.authorize(&request, Allow::AnyUser).await?;
         let request = request.into_inner();
         let lease = api.handle.lease_grant(LeaseId(request.id), request.ttl).await.map_err(error::status)?;
@@ -47,7 +44,7 @@ impl pb::lease_server::Lease for Api {
     async fn lease_revoke(
         &self,
         request: Request<pb::LeaseRevokeRequest>,
-    ) -> Result<Response<pb::LeaseRevokeResponse>, Status> {
+    ) -> Answer<pb::LeaseRevokeResponse> {
         let api = self.authorize(&request, Allow::ByKeys).await?;
         let id = LeaseId(request.into_inner().id);
         let revision = api.handle.lease_revoke(id).await.map_err(error::status)?;
@@ -60,7 +57,7 @@ impl pb::lease_server::Lease for Api {
     async fn lease_keep_alive(
         &self,
         request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
-    ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
+    ) -> Answer<Self::LeaseKeepAliveStream> {
         if self.handle.raft().is_learner() {
             return Err(error::learner());
         }
@@ -95,7 +92,7 @@ impl pb::lease_server::Lease for Api {
     async fn lease_time_to_live(
         &self,
         request: Request<pb::LeaseTimeToLiveRequest>,
-    ) -> Result<Response<pb::LeaseTimeToLiveResponse>, Status> {
+    ) -> Answer<pb::LeaseTimeToLiveResponse> {
         let api = self.authorize(&request, Allow::AnyUser).await?;
         let request = request.into_inner();
         let lease =
@@ -112,7 +109,7 @@ impl pb::lease_server::Lease for Api {
     async fn lease_leases(
         &self,
         request: Request<pb::LeaseLeasesRequest>,
-    ) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
+    ) -> Answer<pb::LeaseLeasesResponse> {
         let api = self.authorize(&request, Allow::ByKeys).await?;
         let leases = api.handle.leases().list().await.map_err(error::status)?;
         Ok(Response::new(pb::LeaseLeasesResponse {

@@ -3,16 +3,16 @@
 use bytes::Bytes;
 use proto::etcd::v3lockpb as pb;
 use store_client::{Kv, LeaseId, Op, Txn};
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
 use super::authentication::Allow;
 use super::wait_queue::QueueKey;
-use super::{Api, error};
+use super::{Answer, Api, error};
 
 #[tonic::async_trait]
 impl pb::lock_server::Lock for Api {
     /// Answers when the lock is held. It is held until the key is deleted, by an unlock or by the end of its lease.
-    async fn lock(&self, request: Request<pb::LockRequest>) -> Result<Response<pb::LockResponse>, Status> {
+    async fn lock(&self, request: Request<pb::LockRequest>) -> Answer<pb::LockResponse> {
         let api = self.authorize(&request, Allow::ByKeys).await?;
         let request = request.into_inner();
         let lease = LeaseId(request.lease);
@@ -22,10 +22,7 @@ impl pb::lock_server::Lock for Api {
         Ok(Response::new(pb::LockResponse { header: self.header(revision), key: key.key }))
     }
 
-    async fn unlock(
-        &self,
-        request: Request<pb::UnlockRequest>,
-    ) -> Result<Response<pb::UnlockResponse>, Status> {
+    async fn unlock(&self, request: Request<pb::UnlockRequest>) -> Answer<pb::UnlockResponse> {
         let api = self.authorize(&request, Allow::ByKeys).await?;
         let delete = Op::delete(request.into_inner().key);
         let txn = Txn { success: vec![delete], ..Txn::default() };

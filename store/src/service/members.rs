@@ -5,7 +5,7 @@ use proto::store as pb;
 use raft::MemberId;
 use tonic::{Request, Response, Status};
 
-use super::{Api, error};
+use super::{Answer, Api, error};
 use crate::member::Verdict;
 use crate::mvcc::Revisions;
 
@@ -21,25 +21,19 @@ impl Api {
 
 #[tonic::async_trait]
 impl pb::members_server::Members for Api {
-    async fn level(&self, request: Request<pb::LevelRequest>) -> Result<Response<pb::LevelResponse>, Status> {
+    async fn level(&self, request: Request<pb::LevelRequest>) -> Answer<pb::LevelResponse> {
         self.check_cluster(request.into_inner().cluster_id)?;
         Ok(Response::new(pb::LevelResponse { known: self.handle.machine().known_level().0 }))
     }
 
-    async fn state_hash(
-        &self,
-        request: Request<pb::StateHashRequest>,
-    ) -> Result<Response<pb::StateHashResponse>, Status> {
+    async fn state_hash(&self, request: Request<pb::StateHashRequest>) -> Answer<pb::StateHashResponse> {
         let pb::StateHashRequest { cluster_id, compacted, revision } = request.into_inner();
         self.check_cluster(cluster_id)?;
         let hash = self.handle.maintenance().hash_for_check(Revisions { current: revision, compacted }).await;
         Ok(Response::new(pb::StateHashResponse { hash: hash.map_err(error::status)? }))
     }
 
-    async fn verdict(
-        &self,
-        request: Request<pb::VerdictRequest>,
-    ) -> Result<Response<pb::VerdictResponse>, Status> {
+    async fn verdict(&self, request: Request<pb::VerdictRequest>) -> Answer<pb::VerdictResponse> {
         let told = request.into_inner();
         self.check_cluster(told.cluster_id)?;
         let verdict = Verdict {
@@ -51,10 +45,7 @@ impl pb::members_server::Members for Api {
         Ok(Response::new(pb::VerdictResponse {}))
     }
 
-    async fn replace(
-        &self,
-        request: Request<pb::ReplaceRequest>,
-    ) -> Result<Response<pb::ReplaceResponse>, Status> {
+    async fn replace(&self, request: Request<pb::ReplaceRequest>) -> Answer<pb::ReplaceResponse> {
         let pb::ReplaceRequest { cluster_id, member, peer_url } = request.into_inner();
         self.check_cluster(cluster_id)?;
         let new = self.handle.members().replace(MemberId(member), peer_url).await;

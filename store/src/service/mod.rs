@@ -56,6 +56,9 @@ pub const ETCD_VERSION: &str = "3.6.0";
 /// The same without the patch number, as etcd tells the version of a cluster.
 pub const ETCD_CLUSTER_VERSION: &str = "3.6";
 
+/// The result of a gRPC call.
+type Answer<T> = Result<tonic::Response<T>, tonic::Status>;
+
 /// The services of a member.
 pub struct Services {
     handle: Handle,
