@@ -17,27 +17,21 @@ use crate::output::{self, Answer};
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum Command {
     /// List all alarms
-    List {
-        #[command(flatten)]
-        global: GlobalFlags,
-    },
+    List(GlobalFlags),
     /// Disarm all alarms; those whose cause remains are raised again
-    Disarm {
-        #[command(flatten)]
-        global: GlobalFlags,
-    },
+    Disarm(GlobalFlags),
 }
 
 /// Runs a command.
 #[boxed]
 pub async fn run(command: Command, out: &mut (dyn Write + Send)) -> Result<(), Error> {
     match command {
-        Command::List { global } => {
+        Command::List(global) => {
             let mut client = MaintenanceClient::new(global.connection.connect().await?);
             let listed = ask(&mut client, AlarmAction::Get, pb::AlarmMember::default()).await?;
             global.print(&answer(&global, listed), out)
         }
-        Command::Disarm { global } => {
+        Command::Disarm(global) => {
             let mut client = MaintenanceClient::new(global.connection.connect().await?);
             let mut listed = ask(&mut client, AlarmAction::Get, pb::AlarmMember::default()).await?;
             let mut ended = Vec::new();

@@ -19,37 +19,28 @@ use crate::output::{Answer, header};
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum Command {
     /// Enable authentication; the user root must exist, and gets the role root
-    Enable {
-        #[command(flatten)]
-        global: GlobalFlags,
-    },
+    Enable(GlobalFlags),
     /// Disable authentication
-    Disable {
-        #[command(flatten)]
-        global: GlobalFlags,
-    },
+    Disable(GlobalFlags),
     /// Print whether authentication is enabled
-    Status {
-        #[command(flatten)]
-        global: GlobalFlags,
-    },
+    Status(GlobalFlags),
 }
 
 /// Runs a command.
 #[boxed]
 pub async fn run(command: Command, out: &mut (dyn Write + Send)) -> Result<(), Error> {
     match command {
-        Command::Enable { global } => {
+        Command::Enable(global) => {
             let mut client = AuthClient::new(global.connection.connect().await?);
             let answer = enable(&mut client).await?;
             global.print_done("Authentication Enabled\n", answer.header.as_ref(), out)
         }
-        Command::Disable { global } => {
+        Command::Disable(global) => {
             let mut client = AuthClient::new(global.connection.connect().await?);
             let answer = client.auth_disable(pb::AuthDisableRequest {}).await?.into_inner();
             global.print_done("Authentication Disabled\n", answer.header.as_ref(), out)
         }
-        Command::Status { global } => {
+        Command::Status(global) => {
             let mut client = AuthClient::new(global.connection.connect().await?);
             let answer = client.auth_status(pb::AuthStatusRequest {}).await?.into_inner();
             let simple = format!(

@@ -31,10 +31,7 @@ pub enum Command {
         version: String,
     },
     /// Cancel a downgrade
-    Cancel {
-        #[command(flatten)]
-        global: GlobalFlags,
-    },
+    Cancel(GlobalFlags),
 }
 
 /// Runs a command.
@@ -43,7 +40,7 @@ pub async fn run(command: Command, out: &mut (dyn Write + Send)) -> Result<(), E
     let (global, action, word, version) = match command {
         Command::Validate { global, version } => (global, DowngradeAction::Validate, "validate", version),
         Command::Enable { global, version } => (global, DowngradeAction::Enable, "enable", version),
-        Command::Cancel { global } => (global, DowngradeAction::Cancel, "cancel", String::new()),
+        Command::Cancel(global) => (global, DowngradeAction::Cancel, "cancel", String::new()),
     };
     let mut client = MaintenanceClient::new(global.connection.connect().await?);
     let request = pb::DowngradeRequest { action: action.into(), version };

@@ -46,10 +46,7 @@ pub enum Command {
         keys: bool,
     },
     /// List all leases
-    List {
-        #[command(flatten)]
-        global: GlobalFlags,
-    },
+    List(GlobalFlags),
     /// Keep a lease alive until interrupted
     KeepAlive {
         #[command(flatten)]
@@ -91,7 +88,7 @@ pub async fn run(command: Command, out: &mut (dyn Write + Send)) -> Result<(), E
             let answer = client.lease_time_to_live(request).await?.into_inner();
             global.print(&time_to_live(&global, &answer, keys), out)
         }
-        Command::List { global } => {
+        Command::List(global) => {
             let mut client = global.connection.lease_client(global.connection.connect().await?);
             let answer = client.lease_leases(pb::LeaseLeasesRequest {}).await?.into_inner();
             let ids = answer.leases.iter().map(|lease| lease.id);

@@ -41,10 +41,7 @@ pub enum Command {
         name: String,
     },
     /// List the roles
-    List {
-        #[command(flatten)]
-        global: GlobalFlags,
-    },
+    List(GlobalFlags),
     /// Grant a role a permission on a key or a range
     GrantPermission {
         #[command(flatten)]
@@ -135,7 +132,7 @@ pub async fn run(command: Command, out: &mut (dyn Write + Send)) -> Result<(), E
             let simple = described(&name, &answer);
             global.print(&Answer::new(simple, message, fields).sent(&answer), out)
         }
-        Command::List { global } => {
+        Command::List(global) => {
             let mut client = AuthClient::new(global.connection.connect().await?);
             let answer = client.role_list(pb::AuthRoleListRequest {}).await?.into_inner();
             let simple: String = answer.roles.iter().map(|name| format!("{name}\n")).collect();

@@ -51,10 +51,7 @@ pub enum Command {
         detail: bool,
     },
     /// List the users
-    List {
-        #[command(flatten)]
-        global: GlobalFlags,
-    },
+    List(GlobalFlags),
     /// Change the password of a user
     Passwd {
         #[command(flatten)]
@@ -111,7 +108,7 @@ pub async fn run(command: Command, out: &mut (dyn Write + Send)) -> Result<(), E
             global.print_done(format!("User {name} deleted\n"), answer.into_inner().header.as_ref(), out)
         }
         Command::Get { global, name, detail } => get(&global, name, detail, out).await,
-        Command::List { global } => {
+        Command::List(global) => {
             let mut client = AuthClient::new(global.connection.connect().await?);
             let answer = client.user_list(pb::AuthUserListRequest {}).await?.into_inner();
             let simple: String = answer.users.iter().map(|name| format!("{name}\n")).collect();
