@@ -173,7 +173,7 @@ impl Remote {
 
     /// Opens a stream and starts its first watch.
     async fn open_stream(&self, start: &wire::WatchStart) -> Result<stream::Watch, Status> {
-        let send = |mut client: ObjectsClient<Transport>| {
+        let send = |mut client: Stub| {
             let (requests, outgoing) = stream::requests(start.clone());
             async move {
                 let response = client.watch(outgoing).await?;
@@ -191,19 +191,21 @@ impl Remote {
     }
 
     /// Makes a call, and counts it as the HTTP `method` that would do the same.
-    async fn call<T, F, Fut>(
+    async fn call<R, T, F, Fut>(
         &self,
         method: &'static str,
         repeatable: Repeatable,
-        call: F,
+        request: R,
+        send: F,
     ) -> Result<T, Status>
     where
-        F: Fn(ObjectsClient<Transport>) -> Fut + Send + Sync,
+        R: Clone + Send + Sync,
+        F: Fn(Stub, R) -> Fut + Send + Sync,
         Fut: Future<Output = Result<tonic::Response<T>, tonic::Status>> + Send,
         T: Send,
     {
         let begun = tokio::time::Instant::now();
-        let answer = self.call_routed(repeatable, call).await;
+        let answer = self.call_routed(repeatable, |client| send(client, request.clone())).await;
         let code = answer.as_ref().err().map_or(200, |status| status.code);
         self.requests.count(method, code, begun.elapsed());
         Ok(answer?.0)
@@ -212,7 +214,7 @@ impl Remote {
     /// Makes a call; also says which server answered it.
     async fn call_routed<T, F, Fut>(&self, repeatable: Repeatable, call: F) -> Result<(T, Route), Status>
     where
-        F: Fn(ObjectsClient<Transport>) -> Fut + Send + Sync,
+        F: Fn(Stub) -> Fut + Send + Sync,
         Fut: Future<Output = Result<tonic::Response<T>, tonic::Status>> + Send,
         T: Send,
     {
@@ -252,6 +254,9 @@ impl Remote {
     }
 }
 
+/// The generated client, on the connection to one server.
+type Stub = ObjectsClient<Transport>;
+
 /// Whether a call that failed in transport may be made again.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Repeatable {
@@ -261,7 +266,7 @@ enum Repeatable {
     IfNeverSent,
 }
 
-fn client(channel: Channel, headers: Option<Arc<HeaderMap>>) -> ObjectsClient<Transport> {
+fn client(channel: Channel, headers: Option<Arc<HeaderMap>>) -> Stub {
     ObjectsClient::new(Transport { channel, headers })
         .max_decoding_message_size(limits::MESSAGE_RECEIVE_BYTES_MAX)
         .max_encoding_message_size(limits::MESSAGE_SEND_BYTES_MAX)
@@ -272,16 +277,14 @@ impl Objects for Remote {
     async fn discover(&self) -> Result<Arc<Discovery>, Status> {
         let known = self.discovered.lock().clone();
         let tag = known.as_ref().map(|known| known.tag.clone()).unwrap_or_default();
-        let send = |mut client: ObjectsClient<Transport>| {
-            let request = wire::DiscoverRequest { tag: tag.clone() };
-            async move { client.discover(request).await }
-        };
-        let mut response = self.call("GET", Repeatable::Always, send).await;
+        let request = wire::DiscoverRequest { tag };
+        let send = |mut client: Stub, request| async move { client.discover(request).await };
+        let mut response = self.call("GET", Repeatable::Always, request.clone(), send).await;
         if response.as_ref().is_err_and(|status| status.is(Reason::MethodNotAllowed)) {
             // During an upgrade another server may have this call already.
             let headers = self.headers().await?;
             for channel in self.endpoints.others() {
-                let asked = Box::pin(send(client(channel, headers.clone())));
+                let asked = Box::pin(send(client(channel, headers.clone()), request.clone()));
                 if let Ok(Ok(answer)) = tokio::time::timeout(limits::CALL_TIMEOUT, asked).await {
                     response = Ok(answer.into_inner());
                     break;
@@ -298,33 +301,22 @@ impl Objects for Remote {
     }
 
     async fn get(&self, target: &Target) -> Result<Bytes, Status> {
-        let request = convert::get(target);
-        let send = |mut client: ObjectsClient<Transport>| {
-            let request = request.clone();
-            async move { client.get(request).await }
-        };
-        Ok(self.call("GET", Repeatable::Always, send).await?.body)
+        let send = |mut client: Stub, request| async move { client.get(request).await };
+        Ok(self.call("GET", Repeatable::Always, convert::get(target), send).await?.body)
     }
 
     async fn read(&self, path: &str) -> Result<Bytes, Status> {
+        let send = |mut client: Stub, request| async move { client.read(request).await };
         let request = wire::ReadRequest { path: path.to_owned() };
-        let send = |mut client: ObjectsClient<Transport>| {
-            let request = request.clone();
-            async move { client.read(request).await }
-        };
-        Ok(self.call("GET", Repeatable::Proxied, send).await?.body)
+        Ok(self.call("GET", Repeatable::Proxied, request, send).await?.body)
     }
 
     async fn list(&self, scope: &Scope, options: &ListOptions) -> Result<List, Status> {
-        let request = convert::list(scope, options);
-        let send = |mut client: ObjectsClient<Transport>| {
-            let request = request.clone();
-            async move {
-                let response = client.list(request).await?;
-                Ok(tonic::Response::new(stream::gather(response.into_inner()).await?))
-            }
+        let send = |mut client: Stub, request| async move {
+            let response = client.list(request).await?;
+            Ok(tonic::Response::new(stream::gather(response.into_inner()).await?))
         };
-        self.call("GET", Repeatable::Always, send).await
+        self.call("GET", Repeatable::Always, convert::list(scope, options), send).await
     }
 
     async fn watch(&self, scope: &Scope, options: &WatchOptions) -> Result<WatchStream, Status> {
@@ -344,20 +336,14 @@ impl Objects for Remote {
 
     async fn create(&self, target: &Target, body: Bytes, options: &WriteOptions) -> Result<Bytes, Status> {
         let request = convert::create(target, body, options);
-        let send = |mut client: ObjectsClient<Transport>| {
-            let request = request.clone();
-            async move { client.create(request).await }
-        };
-        Ok(self.call("POST", Repeatable::IfNeverSent, send).await?.body)
+        let send = |mut client: Stub, request| async move { client.create(request).await };
+        Ok(self.call("POST", Repeatable::IfNeverSent, request, send).await?.body)
     }
 
     async fn update(&self, target: &Target, body: Bytes, options: &WriteOptions) -> Result<Bytes, Status> {
         let request = convert::update(target, body, options);
-        let send = |mut client: ObjectsClient<Transport>| {
-            let request = request.clone();
-            async move { client.update(request).await }
-        };
-        Ok(self.call("PUT", Repeatable::IfNeverSent, send).await?.body)
+        let send = |mut client: Stub, request| async move { client.update(request).await };
+        Ok(self.call("PUT", Repeatable::IfNeverSent, request, send).await?.body)
     }
 
     async fn patch(
@@ -368,20 +354,14 @@ impl Objects for Remote {
         options: &WriteOptions,
     ) -> Result<Bytes, Status> {
         let request = convert::patch(target, kind, body, options);
-        let send = |mut client: ObjectsClient<Transport>| {
-            let request = request.clone();
-            async move { client.patch(request).await }
-        };
-        Ok(self.call("PATCH", Repeatable::IfNeverSent, send).await?.body)
+        let send = |mut client: Stub, request| async move { client.patch(request).await };
+        Ok(self.call("PATCH", Repeatable::IfNeverSent, request, send).await?.body)
     }
 
     async fn delete(&self, target: &Target, body: Bytes, options: &WriteOptions) -> Result<Bytes, Status> {
         let request = convert::delete(target, body, options);
-        let send = |mut client: ObjectsClient<Transport>| {
-            let request = request.clone();
-            async move { client.delete(request).await }
-        };
-        Ok(self.call("DELETE", Repeatable::IfNeverSent, send).await?.body)
+        let send = |mut client: Stub, request| async move { client.delete(request).await };
+        Ok(self.call("DELETE", Repeatable::IfNeverSent, request, send).await?.body)
     }
 
     async fn delete_collection(
@@ -392,11 +372,8 @@ impl Objects for Remote {
         options: &WriteOptions,
     ) -> Result<(), Status> {
         let request = convert::delete_collection(scope, selectors, body, options);
-        let send = |mut client: ObjectsClient<Transport>| {
-            let request = request.clone();
-            async move { client.delete_collection(request).await }
-        };
-        self.call("DELETE", Repeatable::IfNeverSent, send).await.map(|_| ())
+        let send = |mut client: Stub, request| async move { client.delete_collection(request).await };
+        self.call("DELETE", Repeatable::IfNeverSent, request, send).await.map(|_| ())
     }
 
     async fn batch(
@@ -405,12 +382,9 @@ impl Objects for Remote {
         options: &WriteOptions,
     ) -> Result<Vec<Result<Bytes, Status>>, Status> {
         let writes = writes.into_iter().map(|write| convert::write(write, options)).collect();
-        let request = wire::BatchRequest { writes };
-        let send = |mut client: ObjectsClient<Transport>| {
-            let request = request.clone();
-            async move { client.batch(request).await }
-        };
-        let response = self.call("POST", Repeatable::IfNeverSent, send).await?;
+        let send = |mut client: Stub, request| async move { client.batch(request).await };
+        let response =
+            self.call("POST", Repeatable::IfNeverSent, wire::BatchRequest { writes }, send).await?;
         Ok(response.outcomes.into_iter().map(convert::outcome).collect())
     }
 }
