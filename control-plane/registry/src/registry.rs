@@ -25,7 +25,7 @@ use crate::{
         encryption::{Encryption, Overview, Rewritten},
         replaced, store_status,
     },
-    verbs::{self, Core},
+    verbs::{self, Call, Core},
 };
 
 /// What admission, authorization and authentication look at with every request.
@@ -234,7 +234,7 @@ impl Registry {
         options: &WriteOptions,
     ) -> Result<Written, Status> {
         self.check_present()?;
-        verbs::create::create(&self.core, caller, target, body, options).await
+        verbs::create::create(Call { core: &self.core, caller, target, options }, body).await
     }
 
     /// Replaces an object or a subresource; creates it where the kind allows that.
@@ -247,7 +247,7 @@ impl Registry {
         options: &WriteOptions,
     ) -> Result<Written, Status> {
         self.check_present()?;
-        verbs::update::update(&self.core, caller, target, body, options).await
+        verbs::update::update(Call { core: &self.core, caller, target, options }, body).await
     }
 
     /// Patches an object or a subresource. Tries again on conflict unless the patch names a resource version.
@@ -260,7 +260,7 @@ impl Registry {
         options: &WriteOptions,
     ) -> Result<Written, Status> {
         self.check_present()?;
-        verbs::patch::patch(&self.core, caller, target, patch, options).await
+        verbs::patch::patch(Call { core: &self.core, caller, target, options }, patch).await
     }
 
     /// Deletes an object. `delete_options` is a `DeleteOptions` as JSON, or null.
@@ -273,7 +273,7 @@ impl Registry {
         options: &WriteOptions,
     ) -> Result<Deletion, Status> {
         self.check_present()?;
-        verbs::delete::delete(&self.core, caller, target, delete_options, options).await
+        verbs::delete::delete(Call { core: &self.core, caller, target, options }, delete_options).await
     }
 
     /// Deletes everything that matches; answers what was there.
@@ -302,7 +302,8 @@ impl Registry {
         audit: AuditAnnotations,
     ) -> Result<(), Status> {
         self.check_present()?;
-        verbs::posted::connect(&self.core, caller, target, options, audit).await
+        let write = WriteOptions { audit, ..WriteOptions::default() };
+        verbs::posted::connect(Call { core: &self.core, caller, target, options: &write }, options).await
     }
 
     /// The watch cache of a resource, without waiting. `None` while it was never filled; the caches of RBAC,

@@ -3,21 +3,15 @@
 //! Invariant N2: a pod runs on one node at most. Its UID is made by the server and never used again, it is bound once,
 //! and no update changes its node. Whoever is to run elsewhere is another pod.
 
-use api::{Status, meta, objects::Target, pointer::Pointer as _, status::Cause};
+use api::{Status, meta, pointer::Pointer as _, status::Cause};
 use serde_json::{Value, json};
 
-use super::{
-    Core,
-    facet::Facet,
-    metadata,
-    modify::{Modify, Proposal},
-    posted,
-};
+use super::{Call, facet::Facet, metadata, modify::Proposal, posted};
 use crate::{
     admission::Operation,
     catalog::{Schema, decode},
     clock,
-    contract::{Caller, WriteOptions, Written},
+    contract::Written,
     strategy::{
         pod,
         rules::{entries, items, text},
@@ -26,13 +20,8 @@ use crate::{
 };
 
 /// Posts a `Binding`, to a pod's subresource or to the old `bindings` resource.
-pub(super) async fn bind(
-    core: &Core,
-    caller: &Caller,
-    target: &Target,
-    mut body: Value,
-    options: &WriteOptions,
-) -> Result<Written, Status> {
+pub(super) async fn bind(call: Call<'_>, mut body: Value) -> Result<Written, Status> {
+    let Call { core, target, options, .. } = call;
     let kind = api::GroupVersionKind::new("", "v1", "Binding");
     let mut warnings =
         decode::check(&kind, Schema::builtin(&kind).as_ref(), &mut body, options.field_validation)?;
@@ -45,10 +34,10 @@ pub(super) async fn bind(
     if target.name.is_empty() {
         target.name = meta::name(&body).to_owned();
     }
-    let to = (&*row, &target);
-    let body = posted::admit(core, caller, to, Operation::Create, body, options, &mut warnings).await?;
+    let call = Call { target: &target, ..call };
+    let body = posted::admit(call, &row, Operation::Create, body, &mut warnings).await?;
     validate(&body, &target.name)?;
-    let modify = Modify { core, caller, row: &row, target: &target, options, facet: Facet::Status };
+    let modify = call.modify(&row, Facet::Status);
     let written = modify
         .run(|old| Ok(Proposal { object: bound(old, &body)?, warnings: Vec::new(), applied: true }))
         .await?;

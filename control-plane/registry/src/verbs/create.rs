@@ -3,34 +3,27 @@
 use api::{Reason, Status, meta, objects::Target, pointer::Pointer as _};
 use serde_json::Value;
 
-use super::{
-    Core, binding, commit::Write, core::check_scope, eviction, facet::Facet, metadata, registration,
-};
+use super::{Call, binding, commit::Write, core::check_scope, eviction, metadata, registration};
 use crate::{
     Resource,
     admission::{Operation, Warnings},
     catalog::decode,
     clock,
-    contract::{Caller, WriteOptions, Written},
+    contract::Written,
     limits,
     storage::Outcome,
     tree::{set, take},
 };
 
 /// See [`crate::Registry::create`].
-pub(crate) async fn create(
-    core: &Core,
-    caller: &Caller,
-    target: &Target,
-    mut body: Value,
-    options: &WriteOptions,
-) -> Result<Written, Status> {
+pub(crate) async fn create(call: Call<'_>, mut body: Value) -> Result<Written, Status> {
+    let Call { core, caller, target, options } = call;
     let row = core.row(&target.scope)?;
     match (row.group.as_str(), row.plural.as_str(), target.subresource.as_str()) {
         ("", "bindings", "") | ("", "pods", "binding") => {
-            return binding::bind(core, caller, target, body, options).await;
+            return binding::bind(call, body).await;
         }
-        ("", "pods", "eviction") => return eviction::evict(core, caller, target, body, options).await,
+        ("", "pods", "eviction") => return eviction::evict(call, body).await,
         (_, _, "") if row.location.is_some() && row.serves("create") => {}
         _ => return Err(Status::method_not_allowed(&row.group_resource(), "create")),
     }
@@ -44,26 +37,23 @@ pub(crate) async fn create(
     let is_node = row.group.is_empty() && row.plural == "nodes";
     let registers =
         (is_node && api::identity::node_of(&caller.user, &caller.groups).is_some()).then(|| body.clone());
-    match (create_object(core, caller, &row, target, body, warnings, options, false).await, registers) {
+    match (create_object(call, &row, body, warnings, false).await, registers) {
         (Err(exists), Some(node)) if exists.is(Reason::AlreadyExists) => {
-            Box::pin(registration::take_over(core, caller, target, &node, options, exists)).await
+            Box::pin(registration::take_over(call, &node, exists)).await
         }
         (created, _) => created,
     }
 }
 
 /// Creates from an object in its stored version, defaults applied.
-#[expect(clippy::too_many_arguments, reason = "the parts of one request; a struct would only rename them")]
 pub(super) async fn create_object(
-    core: &Core,
-    caller: &Caller,
+    call: Call<'_>,
     row: &Resource,
-    target: &Target,
     mut object: Value,
     mut warnings: Vec<String>,
-    options: &WriteOptions,
     applied: bool,
 ) -> Result<Written, Status> {
+    let Call { target, options, .. } = call;
     if row.strategy.is_definition_terminating() {
         let why = "create not allowed while custom resource definition is terminating";
         return Err(Status::forbidden(&row.group_resource(), meta::name(&object), why));
@@ -92,17 +82,7 @@ pub(super) async fn create_object(
         let name = prefix.as_deref().unwrap_or_else(|| meta::name(&draft)).to_owned();
         let target = Target { name, ..target.clone() };
         let said = Warnings::default();
-        let write = Write {
-            core,
-            caller,
-            row,
-            target: &target,
-            options,
-            facet: Facet::Main,
-            now: &now,
-            applied,
-            warnings: &said,
-        };
+        let write = Write { target: &target, applied, ..call.write(row, &now, &said) };
         // What the cluster adds is not the writer's: an apply that leaves it out would take it away.
         let mut apart = (!applied && write.can_split(Operation::Create).await?).then_some(None);
         write.track(None, &mut draft, apart.as_mut())?;

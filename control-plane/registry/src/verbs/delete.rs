@@ -1,11 +1,11 @@
 //! Delete: preconditions, propagation, grace, finalizers, and then the object.
 
-use api::{Status, meta, objects::Target, pointer::Pointer as _, status::Cause};
+use api::{Status, meta, pointer::Pointer as _, status::Cause};
 use async_trait::async_trait;
 use serde_json::{Value, json};
 
 use super::{
-    Core,
+    Call, Core,
     attempts::{self, Attempt, until_written},
     commit::Write,
     core::check_scope,
@@ -16,7 +16,7 @@ use crate::{
     Resource,
     admission::{self, Operation, Request, Warnings},
     clock,
-    contract::{Caller, Deleted, Deletion, Encoded, WriteOptions},
+    contract::{Deleted, Deletion, Encoded},
     storage::{Outcome, codec},
     strategy::{
         Grace,
@@ -150,13 +150,8 @@ impl ParsedOptions {
 }
 
 /// See [`crate::Registry::delete`].
-pub(crate) async fn delete(
-    core: &Core,
-    caller: &Caller,
-    target: &Target,
-    delete_options: Value,
-    options: &WriteOptions,
-) -> Result<Deletion, Status> {
+pub(crate) async fn delete(call: Call<'_>, delete_options: Value) -> Result<Deletion, Status> {
+    let Call { core, target, options, .. } = call;
     let row = core.row(&target.scope)?;
     if row.location.is_none() || !row.serves("delete") || !target.subresource.is_empty() {
         return Err(Status::method_not_allowed(&row.group_resource(), "delete"));
@@ -165,32 +160,22 @@ pub(crate) async fn delete(
     let wish = ParsedOptions::parse(&delete_options)?;
     let mut options = options.clone();
     options.dry_run |= items(delete_options.get("dryRun")).any(|stage| stage == "All");
-    one(core, caller, &row, target, &wish, &options).await
+    one(Call { options: &options, ..call }, &row, &wish).await
 }
 
 /// Deletes one object.
-pub(super) async fn one(
-    core: &Core,
-    caller: &Caller,
-    row: &Resource,
-    target: &Target,
-    wish: &ParsedOptions,
-    options: &WriteOptions,
-) -> Result<Deletion, Status> {
+pub(super) async fn one(call: Call<'_>, row: &Resource, wish: &ParsedOptions) -> Result<Deletion, Status> {
     let said = Warnings::default();
-    let mut removal = Removal { core, caller, row, target, wish, options, said: &said };
-    let deleted = until_written(core, row, target, &mut removal).await?;
-    let deleted = deleted.ok_or_else(|| Status::not_found(&row.group_resource(), &target.name))?;
+    let mut removal = Removal { call, row, wish, said: &said };
+    let deleted = until_written(call.core, row, call.target, &mut removal).await?;
+    let deleted = deleted.ok_or_else(|| Status::not_found(&row.group_resource(), &call.target.name))?;
     Ok(Deletion { deleted, warnings: said.take() })
 }
 
 struct Removal<'a> {
-    core: &'a Core,
-    caller: &'a Caller,
+    call: Call<'a>,
     row: &'a Resource,
-    target: &'a Target,
     wish: &'a ParsedOptions,
-    options: &'a WriteOptions,
     said: &'a Warnings,
 }
 
@@ -203,21 +188,12 @@ impl attempts::Write for Removal<'_> {
     }
 
     async fn attempt(&mut self, current: &Encoded, fresh: bool) -> Result<Attempt<Deleted>, Status> {
-        let Self { core, caller, row, target, wish, options, said } = *self;
+        let Self { call, row, wish, said } = *self;
+        let core = call.core;
         let old = core.worked_on(row, current).await?;
         wish.check(row, &old)?;
         let now = clock::now();
-        let write = Write {
-            core,
-            caller,
-            row,
-            target,
-            options,
-            facet: Facet::Main,
-            now: &now,
-            applied: true,
-            warnings: said,
-        };
+        let write = Write { applied: true, ..call.write(row, &now, said) };
         if !wish.is_judged {
             let request = write.request(Operation::Delete, Some(&old));
             admission::admit(&Request { deletion: Some(&wish.options), ..request }, Value::Null).await?;

@@ -7,7 +7,7 @@ use api::{
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use serde_json::Value;
 
-use super::{Core, delete, list};
+use super::{Call, Core, delete, list};
 use crate::{
     contract::{Caller, ListOptions, Listed, WriteOptions},
     limits,
@@ -37,7 +37,7 @@ pub(crate) async fn delete_collection(
     stream::iter(listed.items.iter().cloned())
         .map(|object| async move {
             let target = Target::new(scope.resource.clone(), &object.namespace, &object.name);
-            match delete::one(core, caller, row, &target, wish, write).await {
+            match delete::one(Call { core, caller, target: &target, options: write }, row, wish).await {
                 Err(status) if !status.is(Reason::NotFound) => Err(status),
                 Ok(_) | Err(_) => Ok(()),
             }

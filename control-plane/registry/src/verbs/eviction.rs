@@ -8,13 +8,7 @@ use api::{
 };
 use serde_json::{Value, json};
 
-use super::{
-    Core, delete,
-    facet::Facet,
-    metadata,
-    modify::{Modify, Proposal},
-    posted,
-};
+use super::{Call, delete, facet::Facet, metadata, modify::Proposal, posted};
 use crate::{
     Resource,
     admission::Operation,
@@ -32,13 +26,8 @@ use crate::{
 const VIOLATED: &str = "Cannot evict pod as it would violate the pod's disruption budget.";
 
 /// Posts an `Eviction`.
-pub(super) async fn evict(
-    core: &Core,
-    caller: &Caller,
-    target: &Target,
-    mut body: Value,
-    options: &WriteOptions,
-) -> Result<Written, Status> {
+pub(super) async fn evict(call: Call<'_>, mut body: Value) -> Result<Written, Status> {
+    let Call { core, target, options, .. } = call;
     let kind = api::GroupVersionKind::new("policy", "v1", "Eviction");
     let mut warnings =
         decode::check(&kind, Schema::builtin(&kind).as_ref(), &mut body, options.field_validation)?;
@@ -47,13 +36,13 @@ pub(super) async fn evict(
     metadata::identify(&row, &pod_target, &mut body)?;
     let mut options = options.clone();
     options.dry_run |= items(body.pointer("/deleteOptions/dryRun")).any(|stage| stage == "All");
-    let body =
-        posted::admit(core, caller, (&row, target), Operation::Create, body, &options, &mut warnings).await?;
+    let call = Call { options: &options, ..call };
+    let body = posted::admit(call, &row, Operation::Create, body, &mut warnings).await?;
     let mut wanted = delete::ParsedOptions::parse(body.get("deleteOptions").unwrap_or(&Value::Null))?;
     wanted.is_judged = true;
     // Whoever may not delete the pod spends no budget, and leaves no mark on it.
     let trial = WriteOptions { dry_run: true, ..options.clone() };
-    delete::one(core, caller, &row, &pod_target, &wanted, &trial).await?;
+    delete::one(Call { target: &pod_target, options: &trial, ..call }, &row, &wanted).await?;
     let cache = core.cache(&row)?;
     for _ in 0..limits::WRITE_ATTEMPTS_MAX {
         core.storage.be_current(&cache).await?;
@@ -61,9 +50,8 @@ pub(super) async fn evict(
         let pod = pod.ok_or_else(|| Status::not_found(&row.group_resource(), &target.name))?;
         let tree = pod.tree()?;
         let is_pending = is_pending(&tree);
-        let costs_nothing = is_pending
-            || needs_budget(&tree)
-                && !spend_budget(core, caller, &target.scope.namespace, &tree, &options).await?;
+        let costs_nothing =
+            is_pending || needs_budget(&tree) && !spend_budget(call, &target.scope.namespace, &tree).await?;
         let mut wish = wanted.clone();
         let is_exact = costs_nothing && wish.resource_version.is_empty();
         if is_exact {
@@ -72,9 +60,9 @@ pub(super) async fn evict(
         }
         let deletion = async {
             if !options.dry_run {
-                mark(core, &row, target, &options, &mut wish).await?;
+                mark(call, &row, &mut wish).await?;
             }
-            delete::one(core, caller, &row, &pod_target, &wish, &options).await
+            delete::one(Call { target: &pod_target, ..call }, &row, &wish).await
         };
         match deletion.await {
             // It may run by now, and have a budget.
@@ -92,15 +80,9 @@ pub(super) async fn evict(
 
 /// Notes on the pod that it goes for a reason that is not its own: Jobs do not count that as a failure. What `wish` demands of the pod must hold
 /// now, and hold afterwards for the pod as it is then. The server does that, whoever evicts.
-async fn mark(
-    core: &Core,
-    row: &Resource,
-    target: &Target,
-    options: &WriteOptions,
-    wish: &mut delete::ParsedOptions,
-) -> Result<(), Status> {
+async fn mark(call: Call<'_>, row: &Resource, wish: &mut delete::ParsedOptions) -> Result<(), Status> {
     let (server, wanted) = (Caller::server(), &*wish);
-    let modify = Modify { core, caller: &server, row, target, options, facet: Facet::Status };
+    let modify = Call { caller: &server, ..call }.modify(row, Facet::Status);
     let written = modify
         .run(|old| {
             wanted.check(row, old)?;
@@ -138,18 +120,12 @@ fn may_go_unhealthy(budget: &Value, pod: &Value) -> bool {
 }
 
 /// Takes one disruption from the budget that covers the pod, in the budget's own status. Says whether the pod is to be counted: one that is not ready may not have to be.
-async fn spend_budget(
-    core: &Core,
-    caller: &Caller,
-    namespace: &str,
-    pod: &Value,
-    options: &WriteOptions,
-) -> Result<bool, Status> {
+async fn spend_budget(call: Call<'_>, namespace: &str, pod: &Value) -> Result<bool, Status> {
     let resource = api::GroupVersionResource::new("policy", "v1", "poddisruptionbudgets");
     let scope = api::objects::Scope { resource: resource.clone(), namespace: namespace.to_owned() };
-    let row = core.row(&scope)?;
-    let cache = core.cache(&row)?;
-    let budgets = core.storage.current(&cache).await?;
+    let row = call.core.row(&scope)?;
+    let cache = call.core.cache(&row)?;
+    let budgets = call.core.storage.current(&cache).await?;
     let labels = pod.pointer("/metadata/labels").unwrap_or(&Value::Null);
     let mut covering = Vec::new();
     for budget in budgets.in_namespace(namespace) {
@@ -169,7 +145,7 @@ async fn spend_budget(
         }
     };
     let target = Target::new(resource, namespace, name).subresource("status");
-    let modify = Modify { core, caller, row: &row, target: &target, options, facet: Facet::Status };
+    let modify = Call { target: &target, ..call }.modify(&row, Facet::Status);
     let pod_name = meta::name(pod).to_owned();
     let spent = modify
         .run(|old| Ok(Proposal { object: spend(old, &pod_name)?, warnings: Vec::new(), applied: true }))

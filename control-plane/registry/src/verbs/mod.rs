@@ -2,6 +2,7 @@
 
 mod attempts;
 mod binding;
+mod call;
 pub(crate) mod claims;
 mod commit;
 mod conversions;
@@ -29,4 +30,4 @@ pub(crate) mod update;
 mod view;
 pub(crate) mod watch;
 
-pub(crate) use self::core::Core;
+pub(crate) use self::{call::Call, core::Core};

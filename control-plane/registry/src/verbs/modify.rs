@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use serde_json::Value;
 
 use super::{
-    Core,
+    Call, Core,
     attempts::{self, Attempt, until_written},
     commit::Write,
     facet::Facet,
@@ -35,11 +35,8 @@ pub(super) struct Proposal {
 /// A change of one object.
 #[derive(Clone, Copy)]
 pub(super) struct Modify<'a> {
-    pub(super) core: &'a Core,
-    pub(super) caller: &'a Caller,
+    pub(super) call: Call<'a>,
     pub(super) row: &'a Resource,
-    pub(super) target: &'a Target,
-    pub(super) options: &'a WriteOptions,
     pub(super) facet: Facet,
 }
 
@@ -53,7 +50,7 @@ impl Core {
         mut change: impl FnMut(&Value) -> Result<Value, Status> + Send,
     ) -> Result<(), Status> {
         let row = self.row(&target.scope)?;
-        let modify = Modify { core: self, caller, row: &row, target, options, facet: Facet::Status };
+        let modify = Call { core: self, caller, target, options }.modify(&row, Facet::Status);
         modify
             .run(|old| Ok(Proposal { object: change(old)?, warnings: Vec::new(), applied: false }))
             .await
@@ -83,9 +80,9 @@ impl Modify<'_> {
         reads_managed_fields: bool,
         propose: impl FnMut(&Value) -> Result<Proposal, Status> + Send,
     ) -> Result<Option<Written>, Status> {
-        heartbeats::gather(self.core, self.caller, self.row).await;
+        heartbeats::gather(self.call.core, self.call.caller, self.row).await;
         let mut change = Change { of: *self, propose, reads_managed_fields, said: Warnings::default() };
-        until_written(self.core, self.row, self.target, &mut change).await
+        until_written(self.call.core, self.row, self.call.target, &mut change).await
     }
 }
 
@@ -98,7 +95,7 @@ impl<F: FnMut(&Value) -> Result<Proposal, Status> + Send> attempts::Write for Ch
     }
 
     async fn attempt(&mut self, current: &Encoded, fresh: bool) -> Result<Attempt<Written>, Status> {
-        let Modify { core, caller, row, target, options, facet } = self.of;
+        let Modify { call: Call { core, caller, target, options }, row, facet } = self.of;
         let (now, said) = (clock::now(), &self.said);
         let write =
             Write { core, caller, row, target, options, facet, now: &now, applied: false, warnings: said };

@@ -11,31 +11,19 @@ use api::{
 };
 use serde_json::Value;
 
-use super::{
-    Core,
-    core::check_scope,
-    create::create_object,
-    facet::Facet,
-    metadata,
-    modify::{Modify, Proposal},
-};
+use super::{Call, core::check_scope, create::create_object, facet::Facet, metadata, modify::Proposal};
 use crate::{
     Resource,
     catalog::{Schema, conversion, decode},
     clock,
-    contract::{Caller, FieldValidation, PatchBody, WriteOptions, Written},
+    contract::{FieldValidation, PatchBody, WriteOptions, Written},
     limits,
     tree::{copy, take},
 };
 
 /// See [`crate::Registry::patch`].
-pub(crate) async fn patch(
-    core: &Core,
-    caller: &Caller,
-    target: &Target,
-    mut body: PatchBody,
-    options: &WriteOptions,
-) -> Result<Written, Status> {
+pub(crate) async fn patch(call: Call<'_>, mut body: PatchBody) -> Result<Written, Status> {
+    let Call { core, target, options, .. } = call;
     let row = core.row(&target.scope)?;
     let facet = Facet::of(&row, &target.subresource)?;
     if row.location.is_none() || !row.serves("patch") {
@@ -60,7 +48,7 @@ pub(crate) async fn patch(
             ));
         }
     }
-    let modify = Modify { core, caller, row: &row, target, options, facet };
+    let modify = call.modify(&row, facet);
     let reads_managed_fields = matches!(body, PatchBody::Json(_) | PatchBody::Apply { .. });
     for _ in 0..limits::CREATE_ON_UPDATE_ATTEMPTS_MAX {
         let written = modify.run_reading(reads_managed_fields, |old| patcher.change(old, &body)).await?;
@@ -73,7 +61,7 @@ pub(crate) async fn patch(
         let mut object = patcher.applied(None, object, *force)?;
         decode::check(&patcher.kind, patcher.schema.as_ref(), &mut object, FieldValidation::Ignore)?;
         decode::to_stored(&row, &mut object);
-        match create_object(core, caller, &row, target, object, Vec::new(), options, true).await {
+        match create_object(call, &row, object, Vec::new(), true).await {
             // Somebody was faster, so this is an update of their object.
             Err(status) if status.is(Reason::AlreadyExists) => {}
             created => return created,

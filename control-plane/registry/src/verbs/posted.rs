@@ -1,27 +1,26 @@
 //! What is posted to an object and not stored: a binding, an eviction, the wish to connect. Admission judges it as such; the write that may follow
 //! from it is not judged again.
 
-use api::{Status, objects::Target};
+use api::Status;
 use serde_json::{Value, json};
 
-use super::Core;
+use super::Call;
 use crate::{
-    AuditAnnotations, Resource,
+    Resource,
     admission::{self, Operation, Request, Warnings},
-    contract::{Caller, WriteOptions, Written},
+    contract::Written,
     storage::codec,
 };
 
 /// Asks admission about a body. Answers what it made of it, and adds what it has to say.
 pub(super) async fn admit(
-    core: &Core,
-    caller: &Caller,
-    (row, target): (&Resource, &Target),
+    call: Call<'_>,
+    row: &Resource,
     operation: Operation,
     body: Value,
-    options: &WriteOptions,
     warnings: &mut Vec<String>,
 ) -> Result<Value, Status> {
+    let Call { core, caller, target, options } = call;
     let said = Warnings::default();
     let request = Request {
         cluster: core,
@@ -55,16 +54,7 @@ pub(super) fn done(warnings: Vec<String>) -> Result<Written, Status> {
 }
 
 /// See [`crate::Registry::admit_connect`].
-pub(crate) async fn connect(
-    core: &Core,
-    caller: &Caller,
-    target: &Target,
-    options: Value,
-    audit: AuditAnnotations,
-) -> Result<(), Status> {
-    let row = core.row(&target.scope)?;
-    let write = WriteOptions { audit, ..WriteOptions::default() };
-    let admitted =
-        admit(core, caller, (&row, target), Operation::Connect, options, &write, &mut Vec::new()).await;
-    admitted.map(drop)
+pub(crate) async fn connect(call: Call<'_>, options: Value) -> Result<(), Status> {
+    let row = call.core.row(&call.target.scope)?;
+    admit(call, &row, Operation::Connect, options, &mut Vec::new()).await.map(drop)
 }

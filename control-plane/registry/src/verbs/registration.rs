@@ -6,40 +6,33 @@
 use api::{Reason, Status, identity::RESERVED, meta, objects::Target};
 use serde_json::{Value, json};
 
-use super::{Core, get::get, patch::patch};
+use super::{Call, get::get, patch::patch};
 use crate::{
     PatchBody,
-    contract::{Caller, WriteOptions, Written},
+    contract::Written,
     limits,
     strategy::rules::items,
     tree::{copy, set},
 };
 
 /// Merges `node`, which could not be created because it `exists`, into the Node of its name if that is a reservation.
-pub(super) async fn take_over(
-    core: &Core,
-    caller: &Caller,
-    target: &Target,
-    node: &Value,
-    options: &WriteOptions,
-    exists: Status,
-) -> Result<Written, Status> {
-    let target = Target { name: meta::name(node).to_owned(), ..target.clone() };
+pub(super) async fn take_over(call: Call<'_>, node: &Value, exists: Status) -> Result<Written, Status> {
+    let target = Target { name: meta::name(node).to_owned(), ..call.target.clone() };
     for _ in 0..limits::REGISTRATION_ATTEMPTS_MAX {
         let stored: Value =
-            serde_json::from_slice(&get(core, &target, "").await?).map_err(Status::internal)?;
+            serde_json::from_slice(&get(call.core, &target, "").await?).map_err(Status::internal)?;
         if meta::annotation(&stored, RESERVED).is_none() {
             return Err(exists);
         }
-        match patch(core, caller, &target, PatchBody::Merge(changes(&stored, node)), options).await {
+        match patch(Call { target: &target, ..call }, PatchBody::Merge(changes(&stored, node))).await {
             // The node lifecycle controller has changed the taints meanwhile.
             Err(status) if status.is(Reason::Conflict) => continue,
             written => written?,
         };
         let status =
             json!({"status": node.get("status").filter(|status| status.is_object()).unwrap_or(&json!({}))});
-        let written =
-            patch(core, caller, &target.subresource("status"), PatchBody::Merge(status), options).await?;
+        let target = target.subresource("status");
+        let written = patch(Call { target: &target, ..call }, PatchBody::Merge(status)).await?;
         return Ok(Written { created: true, ..written });
     }
     Err(Status::unavailable("the Node that reserves this name keeps changing"))

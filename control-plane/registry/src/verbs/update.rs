@@ -1,30 +1,14 @@
 //! Update: PUT of an object or of a subresource.
 
-use api::{Reason, Status, meta, objects::Target, status::Cause};
+use api::{Reason, Status, meta, status::Cause};
 use serde_json::Value;
 
-use super::{
-    Core,
-    core::check_scope,
-    create::create_object,
-    facet::Facet,
-    metadata,
-    modify::{Modify, Proposal},
-};
-use crate::{
-    catalog::decode,
-    contract::{Caller, WriteOptions, Written},
-    limits,
-};
+use super::{Call, core::check_scope, create::create_object, facet::Facet, metadata, modify::Proposal};
+use crate::{catalog::decode, contract::Written, limits};
 
 /// See [`crate::Registry::update`].
-pub(crate) async fn update(
-    core: &Core,
-    caller: &Caller,
-    target: &Target,
-    mut body: Value,
-    options: &WriteOptions,
-) -> Result<Written, Status> {
+pub(crate) async fn update(call: Call<'_>, mut body: Value) -> Result<Written, Status> {
+    let Call { core, target, options, .. } = call;
     let row = core.row(&target.scope)?;
     let facet = Facet::of(&row, &target.subresource)?;
     if row.location.is_none() || !row.serves("update") {
@@ -36,7 +20,7 @@ pub(crate) async fn update(
     metadata::identify(&row, target, &mut body)?;
     let unconditional = matches!(meta::resource_version(&body), "" | "0");
     facet.to_stored(&row, &mut body);
-    let modify = Modify { core, caller, row: &row, target, options, facet };
+    let modify = call.modify(&row, facet);
     let change = |old: &Value| {
         if unconditional && facet == Facet::Main && !row.strategy.unconditional_update() {
             let cause = Cause::invalid(
@@ -59,8 +43,7 @@ pub(crate) async fn update(
         if !unconditional {
             break;
         }
-        match create_object(core, caller, &row, target, body.clone(), warnings.clone(), options, false).await
-        {
+        match create_object(call, &row, body.clone(), warnings.clone(), false).await {
             // Somebody was faster, so this is an update of their object.
             Err(status) if status.is(Reason::AlreadyExists) => {}
             created => return created,
