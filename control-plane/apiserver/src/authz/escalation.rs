@@ -32,73 +32,162 @@ fn is_rbac(resource: &str) -> bool {
     matches!(resource, "roles" | "clusterroles" | "rolebindings" | "clusterrolebindings")
 }
 
-/// Checks what is about to be created.
-pub async fn check_create(
-    authorizer: &Authorizer,
-    who: &Identity,
-    target: &Target,
-    body: &Value,
-) -> Result<(), Status> {
-    if concerns(target) { check(authorizer, who, target, None, body).await } else { Ok(()) }
+/// A write by a user, which may grant rights.
+pub struct Guard<'a> {
+    authorizer: &'a Authorizer,
+    who: &'a Identity,
+    target: &'a Target,
 }
 
-/// Checks what is about to replace an object. A checked body is pinned to the state it was compared with.
-pub async fn check_update(
-    authorizer: &Authorizer,
-    who: &Identity,
-    target: &Target,
-    mut body: Value,
-) -> Result<Value, Status> {
-    if !concerns(target) || who.is_in(MASTERS) {
-        return Ok(body);
+impl<'a> Guard<'a> {
+    /// Guards a write of `target` by `who`.
+    pub fn new(authorizer: &'a Authorizer, who: &'a Identity, target: &'a Target) -> Self {
+        Self { authorizer, who, target }
     }
-    let current = current(authorizer, target).await?;
-    check(authorizer, who, target, current.as_ref(), &body).await?;
-    if let (Some(current), true) = (&current, meta::resource_version(&body).is_empty()) {
-        body["metadata"]["resourceVersion"] = meta::resource_version(current).into();
-    }
-    Ok(body)
-}
 
-/// Patches a role or binding and checks the outcome before it is stored.
-pub async fn patch(
-    authorizer: &Authorizer,
-    who: &Identity,
-    target: &Target,
-    patch: PatchBody,
-    options: &WriteOptions,
-) -> Result<Written, Status> {
-    let registry = &authorizer.registry;
-    if who.is_in(MASTERS) {
-        return registry.patch(&who.caller, target, patch, options).await;
+    /// Checks what is about to be created.
+    pub async fn check_create(&self, body: &Value) -> Result<(), Status> {
+        if concerns(self.target) { self.check(None, body).await } else { Ok(()) }
     }
-    let mut attempt = 0;
-    loop {
-        attempt += 1;
-        let current = current(authorizer, target).await?;
-        let pinned = pin(patch.clone(), current.as_ref());
-        let trial = WriteOptions { dry_run: true, ..options.clone() };
-        let outcome = match registry.patch(&who.caller, target, pinned.clone(), &trial).await {
-            Ok(tried) => {
-                let result: Value = serde_json::from_slice(&tried.json).map_err(Status::internal)?;
-                check(authorizer, who, target, current.as_ref(), &result).await?;
-                registry.patch(&who.caller, target, pinned, options).await
+
+    /// Checks what is about to replace an object. A checked body is pinned to the state it was compared with.
+    pub async fn check_update(&self, mut body: Value) -> Result<Value, Status> {
+        if !concerns(self.target) || self.who.is_in(MASTERS) {
+            return Ok(body);
+        }
+        let current = self.current().await?;
+        self.check(current.as_ref(), &body).await?;
+        if let (Some(current), true) = (&current, meta::resource_version(&body).is_empty()) {
+            body["metadata"]["resourceVersion"] = meta::resource_version(current).into();
+        }
+        Ok(body)
+    }
+
+    /// Patches a role or binding and checks the outcome before it is stored.
+    pub async fn patch(&self, patch: PatchBody, options: &WriteOptions) -> Result<Written, Status> {
+        let registry = &self.authorizer.registry;
+        if self.who.is_in(MASTERS) {
+            return registry.patch(&self.who.caller, self.target, patch, options).await;
+        }
+        let mut attempt = 0;
+        loop {
+            attempt += 1;
+            let current = self.current().await?;
+            let pinned = pin(patch.clone(), current.as_ref());
+            let trial = WriteOptions { dry_run: true, ..options.clone() };
+            let outcome = match registry.patch(&self.who.caller, self.target, pinned.clone(), &trial).await {
+                Ok(tried) => {
+                    let result: Value = serde_json::from_slice(&tried.json).map_err(Status::internal)?;
+                    self.check(current.as_ref(), &result).await?;
+                    registry.patch(&self.who.caller, self.target, pinned, options).await
+                }
+                Err(status) => Err(status),
+            };
+            match outcome {
+                Err(status)
+                    if status.is(Reason::Conflict) && !names_version(&patch) && attempt < PATCH_ATTEMPTS => {}
+                other => return other,
             }
-            Err(status) => Err(status),
-        };
-        match outcome {
-            Err(status)
-                if status.is(Reason::Conflict) && !names_version(&patch) && attempt < PATCH_ATTEMPTS => {}
-            other => return other,
         }
     }
-}
 
-async fn current(authorizer: &Authorizer, target: &Target) -> Result<Option<Value>, Status> {
-    match authorizer.registry.get(target, "").await {
-        Ok(json) => serde_json::from_slice(&json).map(Some).map_err(Status::internal),
-        Err(status) if status.is(Reason::NotFound) => Ok(None),
-        Err(status) => Err(status),
+    async fn current(&self) -> Result<Option<Value>, Status> {
+        match self.authorizer.registry.get(self.target, "").await {
+            Ok(json) => serde_json::from_slice(&json).map(Some).map_err(Status::internal),
+            Err(status) if status.is(Reason::NotFound) => Ok(None),
+            Err(status) => Err(status),
+        }
+    }
+
+    async fn check(&self, before: Option<&Value>, after: &Value) -> Result<(), Status> {
+        if self.who.is_in(MASTERS) {
+            return Ok(());
+        }
+        match self.target.scope.resource.resource.as_str() {
+            "roles" | "clusterroles" => self.check_role(before, after).await,
+            _ => self.check_binding(before, after).await,
+        }
+    }
+
+    async fn check_role(&self, before: Option<&Value>, after: &Value) -> Result<(), Status> {
+        let same = |field: &str| before.is_some_and(|b| b.get(field) == after.get(field));
+        // Other roles collect rules by labels.
+        let labels = |object: &Value| object.pointer("/metadata/labels").cloned();
+        let same_labels = before.is_some_and(|before| labels(before) == labels(after));
+        if same("rules") && same("aggregationRule") && same_labels {
+            return Ok(());
+        }
+        let name = if self.target.name.is_empty() { meta::name(after) } else { &self.target.name };
+        let mut ask = Attributes::of("escalate", self.target);
+        ask.name = name.to_owned();
+        if self.authorizer.authorize(self.who, &ask).await.is_allowed() {
+            return Ok(());
+        }
+        let role: Role = serde_json::from_value(after.clone())
+            .map_err(|e| Status::bad_request(format!("the role cannot be read: {e}")))?;
+        // A role hands on what it collects by labels, so that counts, too.
+        let rules = self.authorizer.read(|policy| policy.rules_with(&role));
+        let aggregates = after.get("aggregationRule").is_some_and(|a| !a.is_null());
+        if aggregates && !same("aggregationRule") && !self.holds("", &everything()) {
+            return Err(self.refused(name, "must have cluster-admin privileges to use an aggregationRule"));
+        }
+        self.require_held(name, &rules)
+    }
+
+    async fn check_binding(&self, before: Option<&Value>, after: &Value) -> Result<(), Status> {
+        if before.is_some_and(|b| {
+            b.get("roleRef") == after.get("roleRef") && b.get("subjects") == after.get("subjects")
+        }) {
+            return Ok(());
+        }
+        let reference: RoleRef = serde_json::from_value(after.get("roleRef").cloned().unwrap_or_default())
+            .map_err(|e| Status::bad_request(format!("the roleRef cannot be read: {e}")))?;
+        let namespace = &self.target.scope.namespace;
+        let ask = Attributes {
+            verb: "bind".into(),
+            group: GROUP.into(),
+            version: "v1".into(),
+            resource: if reference.kind == "Role" { "roles".into() } else { "clusterroles".into() },
+            namespace: namespace.clone(),
+            name: reference.name.clone(),
+            ..Attributes::default()
+        };
+        if self.authorizer.authorize(self.who, &ask).await.is_allowed() {
+            return Ok(());
+        }
+        let name = if self.target.name.is_empty() { meta::name(after) } else { &self.target.name };
+        match self.authorizer.read(|policy| policy.rules_behind(&reference, namespace)) {
+            Some(rules) => self.require_held(name, &rules),
+            None => {
+                let resource = api::GroupResource { group: GROUP.into(), resource: ask.resource.clone() };
+                Err(Status::not_found(&resource, &reference.name))
+            }
+        }
+    }
+
+    fn require_held(&self, name: &str, rules: &[Rule]) -> Result<(), Status> {
+        let missing: Vec<&Rule> = rules
+            .iter()
+            .filter(|rule| !self.holds(&self.target.scope.namespace, std::slice::from_ref(rule)))
+            .collect();
+        if missing.is_empty() {
+            return Ok(());
+        }
+        let shown: Vec<String> = missing.iter().map(|rule| shown(rule)).collect();
+        let why =
+            format!("is attempting to grant RBAC permissions not currently held:\n{}", shown.join("\n"));
+        Err(self.refused(name, &why))
+    }
+
+    fn refused(&self, name: &str, why: &str) -> Status {
+        let message = format!("user {:?} (groups={:?}) {why}", self.who.caller.user, self.who.caller.groups);
+        Status::forbidden(&self.target.scope.resource.group_resource(), name, &message)
+    }
+
+    /// Whether the rules somebody holds cover every single combination of `wanted`.
+    fn holds(&self, namespace: &str, wanted: &[Rule]) -> bool {
+        let owned = self.authorizer.read(|policy| policy.rules_for(&self.who.caller, namespace));
+        wanted.iter().all(|rule| covers(&owned, rule))
     }
 }
 
@@ -135,122 +224,9 @@ fn pin(mut patch: PatchBody, current: Option<&Value>) -> PatchBody {
     patch
 }
 
-async fn check(
-    authorizer: &Authorizer,
-    who: &Identity,
-    target: &Target,
-    before: Option<&Value>,
-    after: &Value,
-) -> Result<(), Status> {
-    if who.is_in(MASTERS) {
-        return Ok(());
-    }
-    match target.scope.resource.resource.as_str() {
-        "roles" | "clusterroles" => check_role(authorizer, who, target, before, after).await,
-        _ => check_binding(authorizer, who, target, before, after).await,
-    }
-}
-
-async fn check_role(
-    authorizer: &Authorizer,
-    who: &Identity,
-    target: &Target,
-    before: Option<&Value>,
-    after: &Value,
-) -> Result<(), Status> {
-    let same = |field: &str| before.is_some_and(|b| b.get(field) == after.get(field));
-    // Other roles collect rules by labels.
-    let labels = |object: &Value| object.pointer("/metadata/labels").cloned();
-    let same_labels = before.is_some_and(|before| labels(before) == labels(after));
-    if same("rules") && same("aggregationRule") && same_labels {
-        return Ok(());
-    }
-    let name = if target.name.is_empty() { meta::name(after) } else { &target.name };
-    let mut ask = Attributes::of("escalate", target);
-    ask.name = name.to_owned();
-    if authorizer.authorize(who, &ask).await.is_allowed() {
-        return Ok(());
-    }
-    let role: Role = serde_json::from_value(after.clone())
-        .map_err(|e| Status::bad_request(format!("the role cannot be read: {e}")))?;
-    // A role hands on what it collects by labels, so that counts, too.
-    let rules = authorizer.read(|policy| policy.rules_with(&role));
-    let aggregates = after.get("aggregationRule").is_some_and(|a| !a.is_null());
-    if aggregates && !same("aggregationRule") && !holds(authorizer, who, "", &everything()) {
-        return Err(refused(
-            who,
-            target,
-            name,
-            "must have cluster-admin privileges to use an aggregationRule",
-        ));
-    }
-    require_held(authorizer, who, target, name, &rules)
-}
-
 fn everything() -> Vec<Rule> {
     let all = || vec!["*".to_owned()];
     vec![Rule { verbs: all(), api_groups: all(), resources: all(), ..Rule::default() }]
-}
-
-async fn check_binding(
-    authorizer: &Authorizer,
-    who: &Identity,
-    target: &Target,
-    before: Option<&Value>,
-    after: &Value,
-) -> Result<(), Status> {
-    if before.is_some_and(|b| {
-        b.get("roleRef") == after.get("roleRef") && b.get("subjects") == after.get("subjects")
-    }) {
-        return Ok(());
-    }
-    let reference: RoleRef = serde_json::from_value(after.get("roleRef").cloned().unwrap_or_default())
-        .map_err(|e| Status::bad_request(format!("the roleRef cannot be read: {e}")))?;
-    let namespace = &target.scope.namespace;
-    let ask = Attributes {
-        verb: "bind".into(),
-        group: GROUP.into(),
-        version: "v1".into(),
-        resource: if reference.kind == "Role" { "roles".into() } else { "clusterroles".into() },
-        namespace: namespace.clone(),
-        name: reference.name.clone(),
-        ..Attributes::default()
-    };
-    if authorizer.authorize(who, &ask).await.is_allowed() {
-        return Ok(());
-    }
-    let name = if target.name.is_empty() { meta::name(after) } else { &target.name };
-    match authorizer.read(|policy| policy.rules_behind(&reference, namespace)) {
-        Some(rules) => require_held(authorizer, who, target, name, &rules),
-        None => {
-            let resource = api::GroupResource { group: GROUP.into(), resource: ask.resource.clone() };
-            Err(Status::not_found(&resource, &reference.name))
-        }
-    }
-}
-
-fn require_held(
-    authorizer: &Authorizer,
-    who: &Identity,
-    target: &Target,
-    name: &str,
-    rules: &[Rule],
-) -> Result<(), Status> {
-    let missing: Vec<&Rule> = rules
-        .iter()
-        .filter(|rule| !holds(authorizer, who, &target.scope.namespace, std::slice::from_ref(rule)))
-        .collect();
-    if missing.is_empty() {
-        return Ok(());
-    }
-    let shown: Vec<String> = missing.iter().map(|rule| shown(rule)).collect();
-    let why = format!("is attempting to grant RBAC permissions not currently held:\n{}", shown.join("\n"));
-    Err(refused(who, target, name, &why))
-}
-
-fn refused(who: &Identity, target: &Target, name: &str, why: &str) -> Status {
-    let message = format!("user {:?} (groups={:?}) {why}", who.caller.user, who.caller.groups);
-    Status::forbidden(&target.scope.resource.group_resource(), name, &message)
 }
 
 fn shown(rule: &Rule) -> String {
@@ -267,12 +243,6 @@ fn shown(rule: &Rule) -> String {
     add("NonResourceURLs", &rule.non_resource_urls);
     add("Verbs", &rule.verbs);
     format!("{{{}}}", parts.join(", "))
-}
-
-/// Whether the rules somebody holds cover every single combination of `wanted`.
-fn holds(authorizer: &Authorizer, who: &Identity, namespace: &str, wanted: &[Rule]) -> bool {
-    let owned = authorizer.read(|policy| policy.rules_for(&who.caller, namespace));
-    wanted.iter().all(|rule| covers(&owned, rule))
 }
 
 /// Whether `owned` together allow all that `wanted` allows.

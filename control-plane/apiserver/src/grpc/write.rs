@@ -8,7 +8,10 @@ use registry::{Deleted, ListOptions, PatchBody, WriteOptions};
 
 use super::{Call, aggregated, convert};
 use crate::{
-    authz::{escalation, upsert},
+    authz::{
+        escalation::{self, Guard},
+        upsert,
+    },
     limits,
     request::Attributes,
     rest::review,
@@ -47,7 +50,7 @@ pub async fn create(call: &Call, request: wire::CreateRequest) -> Result<Bytes, 
             .await?;
             return serde_json::to_vec(&answer).map(Bytes::from).map_err(Status::internal);
         }
-        escalation::check_create(&handler.authorizer, &call.who, &target, &body).await?;
+        Guard::new(&handler.authorizer, &call.who, &target).check_create(&body).await?;
         let remote = call.sent.origin.remote.map(|remote| remote.ip());
         let node = call.who.with_source_address(&what.resource, remote);
         let who = node.as_ref().unwrap_or(&call.who);
@@ -88,7 +91,7 @@ pub async fn update(call: &Call, request: wire::UpdateRequest) -> Result<Bytes, 
             upsert::check(&handler.authorizer, &call.who, &target).await?;
         }
         let body =
-            escalation::check_update(&handler.authorizer, &call.who, &target, convert::body(&body)?).await?;
+            Guard::new(&handler.authorizer, &call.who, &target).check_update(convert::body(&body)?).await?;
         Ok(handler.registry.update(&call.who.caller, &target, body, &options).await?.json)
     })
     .await
@@ -122,7 +125,7 @@ pub async fn patch(call: &Call, request: wire::PatchRequest) -> Result<Bytes, St
             upsert::check(&handler.authorizer, &call.who, &target).await?;
         }
         let written = match escalation::concerns(&target) {
-            true => escalation::patch(&handler.authorizer, &call.who, &target, patch, &options).await?,
+            true => Guard::new(&handler.authorizer, &call.who, &target).patch(patch, &options).await?,
             false => handler.registry.patch(&call.who.caller, &target, patch, &options).await?,
         };
         Ok(written.json)

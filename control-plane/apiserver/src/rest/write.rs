@@ -7,7 +7,10 @@ use serde_json::Value;
 
 use super::{Handler, body, list, object, options, review};
 use crate::{
-    authz::{escalation, upsert},
+    authz::{
+        escalation::{self, Guard},
+        upsert,
+    },
     context::Context,
     reply::{self, Response},
 };
@@ -42,7 +45,7 @@ pub async fn create(
     }
     let target = context.what.target();
     let authorizer = &handler.authorizer;
-    escalation::check_create(authorizer, &context.who, &target, &decoded.value).await?;
+    Guard::new(authorizer, &context.who, &target).check_create(&decoded.value).await?;
     let registry = &context.registry;
     let written = registry.create(&context.who.caller, &target, decoded.value, &options).await?;
     finish(context, row, wanted, 201, written, decoded.warnings)
@@ -69,7 +72,7 @@ pub async fn update(
     if row.strategy.create_on_update() {
         upsert::check(authorizer, &context.who, &target).await?;
     }
-    let value = escalation::check_update(authorizer, &context.who, &target, decoded.value).await?;
+    let value = Guard::new(authorizer, &context.who, &target).check_update(decoded.value).await?;
     let written = context.registry.update(&context.who.caller, &target, value, &options).await?;
     let code = if written.created { 201 } else { 200 };
     finish(context, row, wanted, code, written, decoded.warnings)
@@ -94,7 +97,7 @@ pub async fn patch(
         upsert::check(authorizer, &context.who, &target).await?;
     }
     let written = match escalation::concerns(&target) {
-        true => escalation::patch(authorizer, &context.who, &target, patch, &options).await?,
+        true => Guard::new(authorizer, &context.who, &target).patch(patch, &options).await?,
         false => context.registry.patch(&context.who.caller, &target, patch, &options).await?,
     };
     let code = if written.created { 201 } else { 200 };
