@@ -16,6 +16,8 @@ pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 pub type Body = UnsyncBoxBody<Bytes, BoxError>;
 /// Every answer.
 pub type Response = http::Response<Body>;
+/// The result of a handler.
+pub type Reply = Result<Response, Status>;
 
 /// `application/json`.
 pub const JSON: &str = "application/json";

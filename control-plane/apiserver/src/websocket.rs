@@ -24,7 +24,7 @@ use crate::{
     connect::tunnel,
     context::Context,
     limits,
-    reply::{self, Response},
+    reply::{self, Reply},
 };
 
 /// Sub-protocols of a stream of bytes, as upstream has them; none offered means binary messages.
@@ -75,7 +75,7 @@ pub fn send_bytes<E: Send + 'static>(
     context: &Context,
     request: Request<Incoming>,
     bytes: impl Stream<Item = Result<Bytes, E>> + Send + 'static,
-) -> Result<Response, Status> {
+) -> Reply {
     let (protocol, is_binary) = of_stream(&context.headers)?;
     let encode = move |piece: Bytes| match is_binary {
         true => Message::Binary(piece),
@@ -94,7 +94,7 @@ pub fn send(
     mut request: Request<Incoming>,
     protocol: &str,
     messages: impl Stream<Item = Message> + Send + 'static,
-) -> Result<Response, Status> {
+) -> Reply {
     let key = request.headers().get(header::SEC_WEBSOCKET_KEY);
     let key = key.ok_or_else(|| Status::bad_request("Sec-WebSocket-Key is missing"))?;
     let accept = HeaderValue::try_from(derive_accept_key(key.as_bytes())).map_err(Status::internal)?;

@@ -14,7 +14,7 @@ use crate::{
     connect::{forwarding, tunnel},
     context::Context,
     limits,
-    reply::{self, Body, BoxError, Response},
+    reply::{self, Body, BoxError, Reply, Response},
     rest,
     webhook::failure,
 };
@@ -25,7 +25,7 @@ pub async fn serve(
     context: &Context,
     to: &Elsewhere,
     mut request: Request<Incoming>,
-) -> Result<Response, Status> {
+) -> Reply {
     if !to.is_available {
         return Ok(plain(503, "service unavailable"));
     }

@@ -11,7 +11,10 @@ use http::{HeaderMap, header};
 use http_body::Frame;
 use http_body_util::{BodyExt, Full, StreamBody};
 
-use crate::{limits, reply::Response};
+use crate::{
+    limits,
+    reply::{Reply, Response},
+};
 
 /// Elements and their attributes that hold addresses.
 const ADDRESSES: [(&str, &[&str]); 24] = [
@@ -52,7 +55,7 @@ pub(super) fn is_page(headers: &HeaderMap) -> bool {
 }
 
 /// The page with its links below `prefix`. One that is too large passes as it is.
-pub(super) async fn rewritten(response: Response, prefix: &str) -> Result<Response, Status> {
+pub(super) async fn rewritten(response: Response, prefix: &str) -> Reply {
     let (mut parts, body) = response.into_parts();
     let mut body = body.into_data_stream();
     let mut page = BytesMut::new();

@@ -19,7 +19,7 @@ use http::Request;
 use hyper::body::Incoming;
 
 use self::node::NodeClient;
-use crate::{authz::Authorizer, context::Context, reply::Response, request::Attributes};
+use crate::{authz::Authorizer, context::Context, reply::Reply, request::Attributes};
 
 /// Whether a request ends here.
 pub fn handles(what: &Attributes) -> bool {
@@ -36,7 +36,7 @@ pub async fn dispatch(
     authorizer: &Authorizer,
     context: &Context,
     request: Request<Incoming>,
-) -> Result<Response, Status> {
+) -> Reply {
     let what = &context.what;
     match (what.resource.as_str(), what.subresource.as_str()) {
         ("pods", "log") => pod::log(nodes, context, request).await,

@@ -15,7 +15,7 @@ use crate::{
     context::Context,
     limits,
     query::{self, Query},
-    reply::{self, BoxError, Response},
+    reply::{self, BoxError, Reply},
     websocket,
 };
 
@@ -37,11 +37,7 @@ fn path(kind: &str, pod: &Value, container: Option<&str>) -> String {
 }
 
 /// `pods/log`, as text or as messages of a WebSocket.
-pub async fn log(
-    nodes: &NodeClient,
-    context: &Context,
-    request: Request<Incoming>,
-) -> Result<Response, Status> {
+pub async fn log(nodes: &NodeClient, context: &Context, request: Request<Incoming>) -> Reply {
     let pod = read(context).await?;
     let asked = &context.query;
     let container = container::choose(&pod, asked.get("container").unwrap_or_default())?;
@@ -118,11 +114,7 @@ async fn failure(answer: http::Response<Incoming>) -> Status {
 }
 
 /// `pods/exec`, `pods/attach` and `pods/portforward`.
-pub async fn stream(
-    nodes: &NodeClient,
-    context: &Context,
-    request: Request<Incoming>,
-) -> Result<Response, Status> {
+pub async fn stream(nodes: &NodeClient, context: &Context, request: Request<Incoming>) -> Reply {
     let pod = read(context).await?;
     let subresource = context.what.subresource.as_str();
     let (path, query) = match subresource {

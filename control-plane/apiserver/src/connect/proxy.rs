@@ -20,7 +20,7 @@ use super::{
 use crate::{
     context::Context,
     dialer::{self, Placement},
-    reply::{self, BoxError, Response},
+    reply::{self, BoxError, Reply, Response},
 };
 
 /// `[scheme:]name[:port]`.
@@ -41,11 +41,7 @@ fn parse(text: &str) -> Result<Named<'_>, Status> {
 }
 
 /// Proxies to a pod.
-pub async fn pod(
-    nodes: &NodeClient,
-    context: &Context,
-    request: Request<Incoming>,
-) -> Result<Response, Status> {
+pub async fn pod(nodes: &NodeClient, context: &Context, request: Request<Incoming>) -> Reply {
     let named = parse(&context.what.name)?;
     let pod = get(context, "pods", named.name).await?;
     let ip = pod.pointer("/status/podIP").and_then(Value::as_str).unwrap_or_default();
@@ -68,11 +64,7 @@ fn first_container_port(pod: &Value) -> Option<u16> {
 }
 
 /// Proxies to an endpoint of a service that is ready.
-pub async fn service(
-    nodes: &NodeClient,
-    context: &Context,
-    request: Request<Incoming>,
-) -> Result<Response, Status> {
+pub async fn service(nodes: &NodeClient, context: &Context, request: Request<Incoming>) -> Reply {
     let named = parse(&context.what.name)?;
     let service = get(context, "services", named.name).await?;
     let ports = service.pointer("/spec/ports").and_then(Value::as_array).cloned().unwrap_or_default();
@@ -126,11 +118,7 @@ fn ready_endpoint(namespace: &str, slice: &Value, port_name: &str) -> Option<dia
 }
 
 /// Proxies to a node agent.
-pub async fn node(
-    nodes: &NodeClient,
-    context: &Context,
-    request: Request<Incoming>,
-) -> Result<Response, Status> {
+pub async fn node(nodes: &NodeClient, context: &Context, request: Request<Incoming>) -> Reply {
     let named = parse(&context.what.name)?;
     let address = node::locate(&context.registry, named.name).await?;
     if !named.port.is_empty() && named.port != address.port.to_string() {
@@ -149,7 +137,7 @@ async fn to_pod(
     request: Request<Incoming>,
     named: &Named<'_>,
     to: dialer::Target,
-) -> Result<Response, Status> {
+) -> Reply {
     if to.host.parse().ok().is_none_or(is_local) {
         return Err(Status::failure(Reason::Forbidden, "address not allowed"));
     }
@@ -205,7 +193,7 @@ async fn forward(
     request: Request<Incoming>,
     mut sender: http_client::Sender,
     host: &str,
-) -> Result<Response, Status> {
+) -> Reply {
     let query = request.uri().query().map(|q| format!("?{q}")).unwrap_or_default();
     let uri = format!("/{}{query}", context.what.rest);
     if tunnel::is_upgrade(request.headers()) {

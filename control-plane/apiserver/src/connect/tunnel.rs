@@ -12,7 +12,7 @@ use crate::{
     audit::Conversation,
     context::Context,
     limits,
-    reply::{self, Body, BoxError, Response},
+    reply::{self, Body, BoxError, Reply},
 };
 
 /// A request without a body.
@@ -38,7 +38,7 @@ pub async fn upgrade(
     mut sender: http_client::Sender,
     uri: &str,
     host: &str,
-) -> Result<Response, Status> {
+) -> Reply {
     let mut onward = self::request(request.method().clone(), uri, host)?;
     onward.headers_mut().extend(forwarding::of_request(context, &request));
     let client = ask(&mut request, &mut onward)?;
@@ -55,11 +55,7 @@ pub fn ask(request: &mut Request<Incoming>, onward: &mut Request<Body>) -> Resul
 }
 
 /// Joins the client with whoever has accepted the upgrade.
-pub async fn joined(
-    context: &Context,
-    client: OnUpgrade,
-    mut answer: http::Response<Incoming>,
-) -> Result<Response, Status> {
+pub async fn joined(context: &Context, client: OnUpgrade, mut answer: http::Response<Incoming>) -> Reply {
     if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
         return refused(answer).await;
     }
@@ -93,7 +89,7 @@ async fn join(client: OnUpgrade, backend: OnUpgrade) {
 }
 
 /// An upgrade that the agent refused: its answer, never its connection. Redirects are not followed.
-async fn refused(answer: http::Response<Incoming>) -> Result<Response, Status> {
+async fn refused(answer: http::Response<Incoming>) -> Reply {
     let code = answer.status().as_u16();
     if (300..400).contains(&code) {
         return Err(Status::failure(Reason::InternalError, "the node answered with a redirect"));

@@ -1,6 +1,6 @@
 //! Aggregated discovery: everything in one answer (`APIGroupDiscoveryList`), tagged so that clients cache it.
 
-use api::{GroupVersionKind, Status};
+use api::GroupVersionKind;
 use registry::{Catalog, Resource};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -9,17 +9,12 @@ use super::{digest, tagged};
 use crate::{
     aggregation::{self, Aggregator},
     context::Context,
-    reply::Response,
+    reply::{Reply, Response},
     rest::negotiate,
 };
 
 /// The aggregated form when the client prefers it, else `plain`.
-pub fn or(
-    aggregator: &Aggregator,
-    context: &Context,
-    plain: fn(&Context) -> Response,
-    core: bool,
-) -> Result<Response, Status> {
+pub fn or(aggregator: &Aggregator, context: &Context, plain: fn(&Context) -> Response, core: bool) -> Reply {
     for range in negotiate::accepted(&context.headers) {
         let aggregated = range.parameter("as") == "APIGroupDiscoveryList"
             && range.parameter("g") == "apidiscovery.k8s.io"

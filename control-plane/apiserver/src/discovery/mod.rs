@@ -24,7 +24,7 @@ use crate::{
     membership::{self, Membership},
     metrics::Metrics,
     readiness::Readiness,
-    reply::{self, Response},
+    reply::{self, Reply, Response},
     report::Report,
 };
 
@@ -55,7 +55,7 @@ pub struct Handler {
 }
 
 /// Answers a path that names no resource.
-pub async fn serve(handler: &Handler, context: &Context) -> Result<Response, Status> {
+pub async fn serve(handler: &Handler, context: &Context) -> Reply {
     let path = context.what.path.trim_end_matches('/');
     if path == ENCRYPTION {
         return encryption(context).await;
@@ -108,7 +108,7 @@ pub async fn serve(handler: &Handler, context: &Context) -> Result<Response, Sta
 
 /// What is encrypted with which key, on GET; POST encrypts anew what is not as the configuration says. Only who may use this path
 /// by a rule for it, or everything, gets here.
-async fn encryption(context: &Context) -> Result<Response, Status> {
+async fn encryption(context: &Context) -> Reply {
     let registry = &context.registry;
     match context.what.verb.as_str() {
         "get" => Ok(reply::json(200, &registry.encryption_overview().await?)),
@@ -146,10 +146,7 @@ fn paths(context: &Context) -> Vec<String> {
     paths
 }
 
-fn issuer(
-    handler: &Handler,
-    answer: impl FnOnce(&crate::authn::token::Issuer) -> Response,
-) -> Result<Response, Status> {
+fn issuer(handler: &Handler, answer: impl FnOnce(&crate::authn::token::Issuer) -> Response) -> Reply {
     handler.authenticator.issuer().map(answer).ok_or_else(Status::no_such_resource)
 }
 
@@ -189,7 +186,7 @@ fn metrics(handler: &Handler) -> Response {
 }
 
 /// The page of another component in this process. Collectors know each as a job of its own.
-async fn component_metrics(handler: &Handler, component: &str) -> Result<Response, Status> {
+async fn component_metrics(handler: &Handler, component: &str) -> Reply {
     let page = handler.reports.read().iter().find_map(|report| report.component_metrics(component));
     let text = page.ok_or_else(Status::no_such_resource)?.await;
     text.map(exposition).ok_or_else(|| Status::unavailable("the component gave no metrics"))

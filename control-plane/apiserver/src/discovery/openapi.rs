@@ -19,7 +19,7 @@ use super::{Handler, tagged};
 use crate::{
     aggregation,
     context::Context,
-    reply::{self, Response},
+    reply::{self, Reply},
     rest::negotiate,
 };
 
@@ -126,7 +126,7 @@ async fn hashes(handler: &Handler, context: &Context) -> Result<Arc<Vec<(String,
 }
 
 /// `/openapi/v3`.
-pub async fn v3_index(handler: &Handler, context: &Context) -> Result<Response, Status> {
+pub async fn v3_index(handler: &Handler, context: &Context) -> Reply {
     let hashes = hashes(handler, context).await?;
     aggregation::catch_up(&handler.aggregator).await;
     let others = aggregation::openapi::v3_index(&handler.aggregator);
@@ -138,12 +138,7 @@ pub async fn v3_index(handler: &Handler, context: &Context) -> Result<Response, 
 }
 
 /// `/openapi/v3/api/v1` and `/openapi/v3/apis/<group>/<version>`. Asked for with its hash it may be kept forever.
-pub async fn v3(
-    handler: &Handler,
-    context: &Context,
-    group: &str,
-    version: &str,
-) -> Result<Response, Status> {
+pub async fn v3(handler: &Handler, context: &Context, group: &str, version: &str) -> Reply {
     let path = openapi::v3::path(group, version);
     let hashes = hashes(handler, context).await?;
     let Some((_, hash)) = hashes.iter().find(|(known, _)| *known == path) else {
@@ -173,7 +168,7 @@ pub async fn v3(
 }
 
 /// `/openapi/v2`, as JSON or in the protobuf encoding that client-go prefers.
-pub async fn v2(handler: &Handler, context: &Context) -> Result<Response, Status> {
+pub async fn v2(handler: &Handler, context: &Context) -> Reply {
     let protobuf = negotiate::accepted(&context.headers)
         .iter()
         .find_map(|range| match range.media.as_str() {

@@ -9,7 +9,7 @@ use registry::{Encoded, Listed, Resource};
 use serde_json::{Value, json};
 
 use super::{list, negotiate::Wanted, object};
-use crate::{context::Context, reply::Response};
+use crate::{context::Context, reply::Reply};
 
 /// Components in upstream's names, and the Lease of the one that leads.
 const LED: [(&str, &str); 2] =
@@ -17,7 +17,7 @@ const LED: [(&str, &str); 2] =
 const STORE: &str = "etcd-0";
 
 /// One component.
-pub(super) async fn get(context: &Context, row: &Resource, wanted: Wanted) -> Result<Response, Status> {
+pub(super) async fn get(context: &Context, row: &Resource, wanted: Wanted) -> Reply {
     let name = context.what.name.as_str();
     let all = all(context).await;
     let found = all.iter().find(|component| api::meta::name(component) == name);
@@ -26,7 +26,7 @@ pub(super) async fn get(context: &Context, row: &Resource, wanted: Wanted) -> Re
 }
 
 /// All of them.
-pub(super) async fn list(context: &Context, row: &Resource, wanted: Wanted) -> Result<Response, Status> {
+pub(super) async fn list(context: &Context, row: &Resource, wanted: Wanted) -> Reply {
     let item = |component: Value| {
         std::sync::Arc::new(Encoded {
             json: component.to_string().into(),

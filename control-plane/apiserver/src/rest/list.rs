@@ -17,16 +17,11 @@ use super::{
 use crate::{
     context::Context,
     limits,
-    reply::{self, BoxError, Response},
+    reply::{self, BoxError, Reply, Response},
 };
 
 /// Answers a list.
-pub(super) async fn answer(
-    context: &Context,
-    row: &Resource,
-    wanted: Wanted,
-    listed: Listed,
-) -> Result<Response, Status> {
+pub(super) async fn answer(context: &Context, row: &Resource, wanted: Wanted, listed: Listed) -> Reply {
     if context.audit.wants_answer() {
         record(context, row, &listed);
     }
@@ -158,13 +153,13 @@ fn around_items(head: &[u8], form: &Form) -> Result<(Map<String, Value>, &'stati
     Ok((around, list))
 }
 
-fn in_cbor(head: &[u8], form: Form, items: Vec<Arc<Encoded>>) -> Result<Response, Status> {
+fn in_cbor(head: &[u8], form: Form, items: Vec<Arc<Encoded>>) -> Reply {
     let (around, list) = around_items(head, &form)?;
     let begin = cbor::list_head(&around, list, items.len());
     Ok(transcoded(cbor::MEDIA_TYPE, begin, form, items, |out, json| Ok(cbor::put_json(out, json)?)))
 }
 
-fn in_yaml(head: &[u8], form: Form, items: Vec<Arc<Encoded>>) -> Result<Response, Status> {
+fn in_yaml(head: &[u8], form: Form, items: Vec<Arc<Encoded>>) -> Reply {
     if items.is_empty() {
         return object::write(200, Encoding::Yaml, &[head, b"]}"].concat());
     }
@@ -234,7 +229,7 @@ impl Items {
 
 /// The length of all items stands before the first one. So all are written once to learn it; what does not fit in the bound
 /// is forgotten, and written a second time when the client has read so far.
-async fn in_protobuf(row: &Resource, wanted: Wanted, listed: Listed) -> Result<Response, Status> {
+async fn in_protobuf(row: &Resource, wanted: Wanted, listed: Listed) -> Reply {
     let metadata = metadata(&listed);
     let (encoder, api_version, kind) = match wanted.shape {
         Shape::PartialMetadata => {

@@ -1,12 +1,11 @@
 //! `metrics.k8s.io` over HTTP.
 
-use api::Status;
 use registry::{Listed, Resource};
 
 use super::{list, negotiate::Wanted, object};
 use crate::{
     context::Context,
-    reply::Response,
+    reply::Reply,
     resource_metrics::{self, ResourceMetrics},
 };
 
@@ -16,7 +15,7 @@ pub(super) async fn get(
     context: &Context,
     row: &Resource,
     wanted: Wanted,
-) -> Result<Response, Status> {
+) -> Reply {
     let found = resource_metrics::one(metrics, &context.what).await?;
     object::answer(context, row, wanted, 200, found.json.bytes())
 }
@@ -27,7 +26,7 @@ pub(super) async fn list(
     context: &Context,
     row: &Resource,
     wanted: Wanted,
-) -> Result<Response, Status> {
+) -> Reply {
     let items = resource_metrics::many(metrics, &context.what).await?;
     let listed = Listed { revision: 0, continue_token: String::new(), remaining: None, items };
     list::answer(context, row, wanted, listed).await

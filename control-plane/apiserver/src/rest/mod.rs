@@ -34,7 +34,7 @@ use crate::{
     connect::{self, node::NodeClient},
     context::Context,
     inflight::Inflight,
-    reply::{self, Response},
+    reply::{self, Reply},
     resource_metrics::ResourceMetrics,
     served,
 };
@@ -58,11 +58,7 @@ pub struct Handler {
 }
 
 /// Executes a request for a resource.
-pub async fn dispatch(
-    handler: &Handler,
-    context: &Context,
-    request: Request<Incoming>,
-) -> Result<Response, Status> {
+pub async fn dispatch(handler: &Handler, context: &Context, request: Request<Incoming>) -> Reply {
     let what = &context.what;
     let row = served::find(&context.registry, what).await?;
     if connect::handles(what) {
@@ -87,12 +83,7 @@ const DEPRECATED: [(&str, &str); 2] = [
     ("Endpoints", "v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice"),
 ];
 
-async fn execute(
-    handler: &Handler,
-    context: &Context,
-    row: &Resource,
-    request: Request<Incoming>,
-) -> Result<Response, Status> {
+async fn execute(handler: &Handler, context: &Context, row: &Resource, request: Request<Incoming>) -> Reply {
     if request.method() == Method::HEAD {
         // As upstream. Whoever may read is told what they would read by GET.
         return Err(Status::method_not_allowed(&row.group_resource(), "head"));

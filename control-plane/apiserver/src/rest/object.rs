@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     context::Context,
-    reply::{self, Response},
+    reply::{self, Reply, Response},
 };
 
 /// Subresources that show the object itself or a Scale, and so have tables.
@@ -44,13 +44,7 @@ struct Named {
 }
 
 /// Answers an object as stored; only representations other than JSON read it.
-pub(super) fn answer(
-    context: &Context,
-    row: &Resource,
-    wanted: Wanted,
-    code: u16,
-    object: Bytes,
-) -> Result<Response, Status> {
+pub(super) fn answer(context: &Context, row: &Resource, wanted: Wanted, code: u16, object: Bytes) -> Reply {
     context.audit.answered(&object);
     if wanted.shape == Shape::Object {
         return write(code, wanted.encoding, &object);
@@ -74,7 +68,7 @@ pub(super) fn answer(
 }
 
 /// Writes an object down that is JSON.
-pub(super) fn write(code: u16, encoding: Encoding, json: &[u8]) -> Result<Response, Status> {
+pub(super) fn write(code: u16, encoding: Encoding, json: &[u8]) -> Reply {
     Ok(match encoding {
         Encoding::Json => reply::bytes(code, reply::JSON, [json, b"\n"].concat()),
         Encoding::Yaml => {
@@ -94,7 +88,7 @@ pub(super) fn write(code: u16, encoding: Encoding, json: &[u8]) -> Result<Respon
 }
 
 /// Writes a tree down.
-pub(super) fn encode(code: u16, encoding: Encoding, value: &Value) -> Result<Response, Status> {
+pub(super) fn encode(code: u16, encoding: Encoding, value: &Value) -> Reply {
     write(code, encoding, &serde_json::to_vec(value).map_err(Status::internal)?)
 }
 

@@ -1,17 +1,16 @@
 //! get and list.
 
-use api::Status;
 use registry::{Resource, past::Unreadable};
 
 use super::{Handler, components, list, metrics, object, options};
 use crate::{
     context::Context,
-    reply::{self, Response},
+    reply::{self, Reply},
     resource_metrics,
 };
 
 /// Reads one object or subresource.
-pub async fn get(handler: &Handler, context: &Context, row: &Resource) -> Result<Response, Status> {
+pub async fn get(handler: &Handler, context: &Context, row: &Resource) -> Reply {
     let wanted = object::wanted(context, row)?;
     if row.location.is_none() {
         return match row.group.as_str() {
@@ -25,7 +24,7 @@ pub async fn get(handler: &Handler, context: &Context, row: &Resource) -> Result
 }
 
 /// Reads many.
-pub async fn list(handler: &Handler, context: &Context, row: &Resource) -> Result<Response, Status> {
+pub async fn list(handler: &Handler, context: &Context, row: &Resource) -> Reply {
     let wanted = object::wanted(context, row)?;
     let options = options::list(&context.query)?;
     if row.location.is_none() {

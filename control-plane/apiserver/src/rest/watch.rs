@@ -25,7 +25,7 @@ use crate::{
     context::Context,
     credentials::Credentials,
     limits,
-    reply::{self, BoxError, Response},
+    reply::{self, BoxError, Reply},
     request::Attributes,
     tables::IncludeObject,
     websocket,
@@ -37,7 +37,7 @@ pub async fn watch(
     context: &Context,
     row: &Resource,
     request: Request<Incoming>,
-) -> Result<Response, Status> {
+) -> Reply {
     let wanted = object::wanted(context, row)?;
     if wanted.encoding == Encoding::Yaml {
         return Err(negotiate::not_acceptable(object::offer(context, row), ";stream=watch"));

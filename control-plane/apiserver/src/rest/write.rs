@@ -12,16 +12,11 @@ use crate::{
         upsert,
     },
     context::Context,
-    reply::{self, Response},
+    reply::{self, Reply},
 };
 
 /// Creates an object, posts to a subresource, or answers a review.
-pub async fn create(
-    handler: &Handler,
-    context: &Context,
-    row: &Resource,
-    incoming: Incoming,
-) -> Result<Response, Status> {
+pub async fn create(handler: &Handler, context: &Context, row: &Resource, incoming: Incoming) -> Reply {
     let wanted = object::wanted(context, row)?;
     let mut options = write_options(context, "CreateOptions")?;
     let decoded = decode(context, row, incoming, &mut options).await?;
@@ -52,12 +47,7 @@ pub async fn create(
 }
 
 /// Replaces an object or a subresource.
-pub async fn update(
-    handler: &Handler,
-    context: &Context,
-    row: &Resource,
-    incoming: Incoming,
-) -> Result<Response, Status> {
+pub async fn update(handler: &Handler, context: &Context, row: &Resource, incoming: Incoming) -> Reply {
     let wanted = object::wanted(context, row)?;
     let mut options = write_options(context, "UpdateOptions")?;
     let decoded = decode(context, row, incoming, &mut options).await?;
@@ -79,12 +69,7 @@ pub async fn update(
 }
 
 /// Patches an object or a subresource.
-pub async fn patch(
-    handler: &Handler,
-    context: &Context,
-    row: &Resource,
-    incoming: Incoming,
-) -> Result<Response, Status> {
+pub async fn patch(handler: &Handler, context: &Context, row: &Resource, incoming: Incoming) -> Reply {
     let wanted = object::wanted(context, row)?;
     let options = write_options(context, "PatchOptions")?;
     let media = body::media(&context.headers);
@@ -155,7 +140,7 @@ fn invalid_options(cause: Cause) -> Status {
 }
 
 /// Deletes one object.
-pub async fn delete(context: &Context, row: &Resource, incoming: Incoming) -> Result<Response, Status> {
+pub async fn delete(context: &Context, row: &Resource, incoming: Incoming) -> Reply {
     let wanted = object::wanted(context, row)?;
     let (delete_options, options) = delete_options(context, incoming).await?;
     // Upstream says "accepted" only to those who wait for dependents, lest it surprise old clients.
@@ -178,11 +163,7 @@ pub async fn delete(context: &Context, row: &Resource, incoming: Incoming) -> Re
 }
 
 /// Deletes everything that matches.
-pub async fn delete_collection(
-    context: &Context,
-    row: &Resource,
-    incoming: Incoming,
-) -> Result<Response, Status> {
+pub async fn delete_collection(context: &Context, row: &Resource, incoming: Incoming) -> Reply {
     let wanted = object::wanted(context, row)?;
     let (delete_options, options) = delete_options(context, incoming).await?;
     let selection = options::list(&context.query)?;
@@ -255,7 +236,7 @@ fn finish(
     code: u16,
     written: Written,
     mut warnings: Vec<String>,
-) -> Result<Response, Status> {
+) -> Reply {
     let mut response = object::answer(context, row, wanted, code, written.json)?;
     warnings.extend(written.warnings);
     reply::warn(&mut response, &warnings);
