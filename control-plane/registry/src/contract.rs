@@ -25,13 +25,15 @@ pub struct Caller {
 }
 
 impl Caller {
+    /// A user who is in exactly these groups.
+    pub fn new(user: &str, groups: &[&str]) -> Self {
+        let groups = groups.iter().map(|group| (*group).to_owned()).collect();
+        Self { user: user.into(), groups, ..Self::default() }
+    }
+
     /// The server itself.
     pub(crate) fn server() -> Self {
-        Self {
-            user: "system:apiserver".into(),
-            groups: vec!["system:masters".into(), "system:authenticated".into()],
-            ..Self::default()
-        }
+        Self::new("system:apiserver", &["system:masters", "system:authenticated"])
     }
 
     /// Whether it is the server itself.
@@ -88,6 +90,19 @@ impl Fields {
 }
 
 impl Encoded {
+    /// An object that is not stored, and so has no revision, name or labels to be selected by.
+    pub fn unstored(json: impl Into<Json>) -> Self {
+        Self {
+            json: json.into(),
+            revision: 0,
+            namespace: String::new(),
+            name: String::new(),
+            uid: String::new(),
+            labels: Arc::default(),
+            fields: Fields::default(),
+        }
+    }
+
     /// Parses the object.
     pub fn tree(&self) -> Result<Value, Status> {
         let json = self.json.bytes();

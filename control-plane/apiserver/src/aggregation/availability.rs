@@ -23,11 +23,7 @@ use crate::{
 };
 
 fn caller() -> Caller {
-    Caller {
-        user: "system:kube-aggregator".into(),
-        groups: vec!["system:masters".into()],
-        ..Caller::default()
-    }
+    Caller::new("system:kube-aggregator", &["system:masters"])
 }
 
 /// The user that fetches discovery from extension servers.

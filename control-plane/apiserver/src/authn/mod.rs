@@ -59,14 +59,12 @@ impl Identity {
 
     /// A user with groups; `system:authenticated` is added.
     pub fn new(user: &str, groups: &[&str]) -> Self {
-        let groups = groups.iter().map(|g| (*g).to_owned()).collect();
-        Self { caller: Caller { user: user.into(), groups, ..Caller::default() } }.authenticated()
+        Self { caller: Caller::new(user, groups) }.authenticated()
     }
 
     /// The user of requests without credentials.
     pub fn anonymous() -> Self {
-        let groups = vec![UNAUTHENTICATED.into()];
-        Self { caller: Caller { user: ANONYMOUS.into(), groups, ..Caller::default() } }
+        Self { caller: Caller::new(ANONYMOUS, &[UNAUTHENTICATED]) }
     }
 
     /// Whether there were no credentials.

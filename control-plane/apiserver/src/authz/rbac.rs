@@ -431,26 +431,18 @@ mod tests {
         policy
     }
 
-    fn caller(user: &str, groups: &[&str]) -> Caller {
-        Caller {
-            user: user.into(),
-            groups: groups.iter().map(|g| (*g).into()).collect(),
-            ..Caller::default()
-        }
-    }
-
     #[test]
     fn bindings_reach_their_subjects_in_their_scope() {
         let table = [
-            (caller("dan", &["dev"]), "list pods b/", true),
-            (caller("dan", &["dev"]), "list pods", true),
-            (caller("dan", &["dev"]), "create pods b/", false),
-            (caller("ann", &[]), "list pods a/", true),
-            (caller("ann", &[]), "list pods b/", false),
-            (caller("ann", &[]), "list pods", false),
-            (caller("sue", &[]), "get y.x", true),
-            (caller("system:serviceaccount:a:bot", &[]), "create pods a/", true),
-            (caller("system:serviceaccount:b:bot", &[]), "create pods a/", false),
+            (Caller::new("dan", &["dev"]), "list pods b/", true),
+            (Caller::new("dan", &["dev"]), "list pods", true),
+            (Caller::new("dan", &["dev"]), "create pods b/", false),
+            (Caller::new("ann", &[]), "list pods a/", true),
+            (Caller::new("ann", &[]), "list pods b/", false),
+            (Caller::new("ann", &[]), "list pods", false),
+            (Caller::new("sue", &[]), "get y.x", true),
+            (Caller::new("system:serviceaccount:a:bot", &[]), "create pods a/", true),
+            (Caller::new("system:serviceaccount:b:bot", &[]), "create pods a/", false),
         ];
         for (who, asked, expect) in table {
             assert_eq!(policy().authorize(&who, &what(asked)).is_allowed(), expect, "{} {asked}", who.user);
@@ -459,7 +451,7 @@ mod tests {
 
     #[test]
     fn a_missing_role_is_named_in_the_refusal() {
-        let why = policy().authorize(&caller("ann", &[]), &what("create pods a/")).refusal();
+        let why = policy().authorize(&Caller::new("ann", &[]), &what("create pods a/")).refusal();
         assert_eq!(why.as_deref(), Some(r#"RBAC: role.rbac.authorization.k8s.io "lost" not found"#));
     }
 

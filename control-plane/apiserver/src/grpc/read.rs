@@ -136,17 +136,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_list_is_cut_into_chunks_of_bounded_size() {
-        let item = |n: usize| {
-            Arc::new(Encoded {
-                json: vec![b'x'; n].into(),
-                revision: 1,
-                namespace: String::new(),
-                name: String::new(),
-                uid: String::new(),
-                labels: Default::default(),
-                fields: Default::default(),
-            })
-        };
+        let item = |n: usize| Arc::new(Encoded { revision: 1, ..Encoded::unstored(vec![b'x'; n]) });
         let half = limits::GRPC_CHUNK_BYTES / 2;
         let items = vec![item(half), item(half), item(1), item(3 * half), item(1)];
         let listed = Listed { revision: 7, continue_token: "c".into(), remaining: Some(2), items };

@@ -153,12 +153,9 @@ fn encoded(of: &Encoded, mut usage: Value) -> Arc<Encoded> {
         usage["metadata"]["labels"] = labels.into();
     }
     Arc::new(Encoded {
-        json: usage.to_string().into(),
-        revision: 0,
         namespace: of.namespace.clone(),
         name: of.name.clone(),
-        uid: String::new(),
         labels: of.labels.clone(),
-        fields: Default::default(),
+        ..Encoded::unstored(usage.to_string())
     })
 }

@@ -29,13 +29,8 @@ pub(super) async fn get(context: &Context, row: &Resource, wanted: Wanted) -> Re
 pub(super) async fn list(context: &Context, row: &Resource, wanted: Wanted) -> Reply {
     let item = |component: Value| {
         std::sync::Arc::new(Encoded {
-            json: component.to_string().into(),
-            revision: 0,
-            namespace: String::new(),
             name: api::meta::name(&component).to_owned(),
-            uid: String::new(),
-            labels: Default::default(),
-            fields: Default::default(),
+            ..Encoded::unstored(component.to_string())
         })
     };
     let items = all(context).await.into_iter().map(item).collect();

@@ -83,15 +83,7 @@ mod tests {
     use super::*;
 
     fn object(json: &'static str) -> Arc<Encoded> {
-        Arc::new(Encoded {
-            json: json.into(),
-            revision: 1,
-            namespace: String::new(),
-            name: String::new(),
-            uid: String::new(),
-            labels: Default::default(),
-            fields: Default::default(),
-        })
+        Arc::new(Encoded { revision: 1, ..Encoded::unstored(json) })
     }
 
     const LOOK: Look = Look {

@@ -276,15 +276,7 @@ mod tests {
         let text = "first\n\n  second: [x]\n- third # no comment\n";
         let data = json!({"a": text, "b": "", "c": "yes", "d": {"e": [1, {"f": null}]}, "g": " x\n y"});
         let object = json!({"kind": "ConfigMap", "metadata": {"name": "a"}, "data": data});
-        let item = Arc::new(Encoded {
-            json: object.to_string().into(),
-            revision: 1,
-            namespace: String::new(),
-            name: String::new(),
-            uid: String::new(),
-            labels: Default::default(),
-            fields: Default::default(),
-        });
+        let item = Arc::new(Encoded { revision: 1, ..Encoded::unstored(object.to_string()) });
         let head =
             br#"{"kind":"ConfigMapList","apiVersion":"v1","metadata":{"resourceVersion":"7"},"items":["#;
         for count in [0, 1, 5000] {

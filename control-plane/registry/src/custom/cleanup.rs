@@ -26,7 +26,7 @@ const TERMINATING: &str = "Terminating";
 
 /// Who writes when nobody asked for it.
 fn myself() -> Caller {
-    Caller { user: "system:apiserver".into(), groups: vec!["system:masters".into()], ..Caller::default() }
+    Caller::new("system:apiserver", &["system:masters"])
 }
 
 /// Changes the status or finalizers of a definition, unless it is gone.

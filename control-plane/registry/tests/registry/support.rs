@@ -95,8 +95,7 @@ impl World {
     pub async fn start(kv: MemoryKv, options: Options, encryption: Encryption) -> Self {
         let (store, shutdown) = (Arc::new(kv.clone()), CancellationToken::new());
         let registry = Registry::start_encrypted(store, options, encryption, shutdown.clone()).await.unwrap();
-        let caller =
-            Caller { user: "alice".into(), groups: vec!["system:masters".into()], ..Caller::default() };
+        let caller = Caller::new("alice", &["system:masters"]);
         Self { registry, kv, caller, shutdown }
     }
 
