@@ -60,7 +60,7 @@ impl Method {
 }
 
 /// All methods, by path.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Calls {
     methods: HashMap<String, Arc<Method>>,
     /// Bytes of messages from clients.
@@ -98,13 +98,7 @@ impl Calls {
             };
             (path, Arc::new(counted))
         });
-        Self {
-            methods: methods.collect(),
-            received_bytes: Counter::default(),
-            sent_bytes: Counter::default(),
-            healthy: Counter::default(),
-            unhealthy: Counter::default(),
-        }
+        Self { methods: methods.collect(), ..Self::default() }
     }
 
     /// The method of a path.

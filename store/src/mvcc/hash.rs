@@ -47,7 +47,7 @@ pub fn paced(
 }
 
 /// Computes the hash from the entries of the versions table, in key order.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Content {
     compacted: i64,
     revision: i64,
@@ -61,15 +61,7 @@ pub struct Content {
 impl Content {
     /// Begins a hash of what can be read between two revisions.
     pub fn new(compacted: i64, revision: i64) -> Self {
-        Self {
-            compacted,
-            revision,
-            hash: 0,
-            keys: 0,
-            group: Vec::new(),
-            base_seen: false,
-            newest_seen: false,
-        }
+        Self { compacted, revision, ..Self::default() }
     }
 
     /// Adds the next entry.

@@ -120,7 +120,7 @@ impl CacheEntry {
 }
 
 /// The cache. It holds what the engine holds: whoever writes to the engine must [update](Self::update) it.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct KeyCache {
     young: HashTable<CacheEntry>,
     old: HashTable<CacheEntry>,
@@ -133,13 +133,7 @@ pub struct KeyCache {
 impl KeyCache {
     /// An empty cache, which never takes more than so many bytes.
     pub fn new(bytes_max: usize) -> Self {
-        Self {
-            young: HashTable::new(),
-            old: HashTable::new(),
-            young_bytes: 0,
-            generation_bytes_max: bytes_max / 2,
-            hashes: RandomState::new(),
-        }
+        Self { generation_bytes_max: bytes_max / 2, ..Self::default() }
     }
 
     /// What a key is now; `None` if the key is not in the cache, `Some(None)` if there is no such key.

@@ -122,26 +122,23 @@ pub struct Role {
 
 /// What a binding points to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(default)]
 pub struct RoleRef {
     /// `Role` or `ClusterRole`.
-    #[serde(default)]
     pub kind: String,
     /// Its name.
-    #[serde(default)]
     pub name: String,
 }
 
 /// Whom a binding is for.
 #[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
 pub struct Subject {
     /// `User`, `Group` or `ServiceAccount`.
-    #[serde(default)]
     pub kind: String,
     /// Name.
-    #[serde(default)]
     pub name: String,
     /// Namespace of a service account.
-    #[serde(default)]
     pub namespace: String,
 }
 

@@ -34,12 +34,10 @@ pub(super) fn wanted(context: &Context, row: &Resource) -> Result<Wanted, Status
 }
 
 /// What an object says it is.
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
 struct Named {
-    #[serde(default)]
     api_version: String,
-    #[serde(default)]
     kind: String,
 }
 

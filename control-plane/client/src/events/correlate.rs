@@ -34,6 +34,7 @@ pub(super) enum Outcome {
     Repeat(Event),
 }
 
+#[derive(Default)]
 pub(super) struct Correlator {
     component: String,
     host: String,
@@ -65,14 +66,7 @@ struct Bucket {
 
 impl Correlator {
     pub(super) fn new(component: &str, host: &str) -> Self {
-        Self {
-            component: component.to_owned(),
-            host: host.to_owned(),
-            hasher: RandomState::new(),
-            series: Bounded::default(),
-            similar: Bounded::default(),
-            buckets: Bounded::default(),
-        }
+        Self { component: component.to_owned(), host: host.to_owned(), ..Self::default() }
     }
 
     pub(super) fn observe(&mut self, report: &Report, now: Timestamp) -> Outcome {

@@ -108,17 +108,14 @@ impl<K: Object> Cached for K {
 }
 
 /// Only the metadata, of any kind.
-#[derive(Clone, Debug, Deserialize)]
-#[serde(rename_all = "camelCase")]
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
 pub struct PartialObject {
     /// Group and version; may be missing in list items.
-    #[serde(default)]
     pub api_version: String,
     /// Kind; may be missing in list items.
-    #[serde(default)]
     pub kind: String,
     /// The metadata.
-    #[serde(default)]
     pub metadata: ObjectMeta,
 }
 

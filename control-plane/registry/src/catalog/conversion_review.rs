@@ -65,24 +65,19 @@ fn shown(kind: &GroupVersionKind) -> String {
     format!("{}/{}, Kind={}", kind.group, kind.version, kind.kind)
 }
 
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
 struct Answered {
-    #[serde(default)]
     kind: String,
-    #[serde(default)]
     api_version: String,
     response: Option<Response>,
 }
 
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
 struct Response {
-    #[serde(default)]
     uid: String,
-    #[serde(default)]
     converted_objects: Option<Vec<Value>>,
-    #[serde(default)]
     result: Value,
 }
 

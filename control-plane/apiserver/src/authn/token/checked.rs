@@ -59,16 +59,7 @@ mod tests {
     use super::*;
 
     fn checked(exp: i64) -> Arc<Checked> {
-        let claims = Claims {
-            iss: String::new(),
-            sub: String::new(),
-            aud: Vec::new(),
-            exp,
-            iat: 0,
-            nbf: 0,
-            jti: String::new(),
-            kubernetes: super::super::Kubernetes::default(),
-        };
+        let claims = Claims { exp, ..Claims::default() };
         Arc::new(Checked {
             claims,
             who: Identity::default(),

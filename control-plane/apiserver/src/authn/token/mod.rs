@@ -23,12 +23,11 @@ use serde::{Deserialize, Serialize};
 
 /// A reference inside the claims.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Reference {
     /// Name of the object.
-    #[serde(default)]
     pub name: String,
     /// UID of the object.
-    #[serde(default)]
     pub uid: String,
 }
 
@@ -51,7 +50,7 @@ pub struct Kubernetes {
 }
 
 /// The claims of a token.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Claims {
     /// Who issued it.
     pub iss: String,

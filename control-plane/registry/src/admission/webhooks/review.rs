@@ -167,22 +167,18 @@ pub(super) struct Answer {
     pub(super) audit: BTreeMap<String, String>,
 }
 
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
 struct Answered {
-    #[serde(default)]
     kind: String,
-    #[serde(default)]
     api_version: String,
     response: Option<Response>,
 }
 
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
 struct Response {
-    #[serde(default)]
     uid: String,
-    #[serde(default)]
     allowed: bool,
     status: Option<Value>,
     patch: Option<String>,
