@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use crate::{
     authn::{
         Identity,
+        review::strings,
         token::{Claims, Issuer, Kubernetes, Reference, legacy::LegacyClaims},
     },
     authz::Authorizer,
@@ -120,14 +121,7 @@ fn lifetime_s(name: &str, spec: &Value) -> Result<i64, Status> {
 }
 
 fn audiences(spec: &Value, issuer: &Issuer) -> Vec<String> {
-    let asked: Vec<String> = spec
-        .get("audiences")
-        .and_then(Value::as_array)
-        .into_iter()
-        .flatten()
-        .filter_map(Value::as_str)
-        .map(str::to_owned)
-        .collect();
+    let asked = strings(spec.get("audiences"));
     if asked.is_empty() { issuer.audiences().to_vec() } else { asked }
 }
 

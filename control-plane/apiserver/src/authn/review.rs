@@ -4,17 +4,16 @@ use serde_json::{Value, json};
 
 use super::{Authenticator, Identity};
 
+/// The strings in a list that may be missing.
+pub fn strings(list: Option<&Value>) -> Vec<String> {
+    let items = list.and_then(Value::as_array).into_iter().flatten();
+    items.filter_map(Value::as_str).map(str::to_owned).collect()
+}
+
 /// Answers a TokenReview.
 pub async fn token_review(authenticator: &Authenticator, mut body: Value) -> Value {
     let token = body.pointer("/spec/token").and_then(Value::as_str).unwrap_or_default().to_owned();
-    let audiences: Vec<String> = body
-        .pointer("/spec/audiences")
-        .and_then(Value::as_array)
-        .into_iter()
-        .flatten()
-        .filter_map(Value::as_str)
-        .map(str::to_owned)
-        .collect();
+    let audiences = strings(body.pointer("/spec/audiences"));
     let status = match authenticator.token(&token, &audiences).await {
         Ok((who, valid_for)) => json!({"authenticated": true, "user": user(&who), "audiences": valid_for}),
         Err(why) => json!({"authenticated": false, "user": {}, "error": why.to_string()}),

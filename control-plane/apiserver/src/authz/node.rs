@@ -10,7 +10,7 @@ use registry::{Encoded, Registry, references};
 use serde_json::Value;
 
 use super::{Decision, ingress};
-use crate::request::Attributes;
+use crate::{authn::token::bound, request::Attributes};
 
 const LEASE_NAMESPACE: &str = "kube-node-lease";
 
@@ -153,7 +153,7 @@ fn own_pods(registry: &Registry, name: &str, what: &Attributes) -> Decision {
         ("list" | "watch", "") => refuse("can only list/watch pods with spec.nodeName field selector"),
         ("create", "") => allow(),
         ("get" | "delete", "") | ("update" | "patch", "status") | ("create", "eviction") => {
-            match cached(registry, "pods", &what.namespace, &what.name) {
+            match bound::find(registry, "pods", &what.namespace, &what.name) {
                 Some(pod) if field(&pod, "spec.nodeName") != name => refuse(no_relationship(name)),
                 Some(_) | None => allow(),
             }
@@ -296,7 +296,7 @@ fn volume(registry: &Registry, name: &str, what: &Attributes) -> Decision {
     if what.verb != "get" || what.name.is_empty() {
         return refuse("can only get individual resources of this type");
     }
-    let claim = cached(registry, "persistentvolumes", "", &what.name).and_then(|volume| {
+    let claim = bound::find(registry, "persistentvolumes", "", &what.name).and_then(|volume| {
         let volume: Value = serde_json::from_slice(&volume.json.bytes()).ok()?;
         let text = |path: &str| volume.pointer(path).and_then(Value::as_str).map(str::to_owned);
         Some((text("/spec/claimRef/namespace")?, text("/spec/claimRef/name")?))
@@ -319,15 +319,6 @@ fn token(registry: &Registry, name: &str, what: &Attributes) -> Decision {
         ("create", "token") | ("get", "") => refuse(no_relationship(name)),
         _ => refuse("can only create tokens for individual service accounts"),
     }
-}
-
-fn cached(
-    registry: &Registry,
-    resource: &str,
-    namespace: &str,
-    name: &str,
-) -> Option<std::sync::Arc<Encoded>> {
-    registry.cached(&GroupVersionResource::new("", "v1", resource))?.get(namespace, name).cloned()
 }
 
 fn field<'a>(object: &'a Encoded, path: &str) -> &'a str {

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::{Authorizer, Decision, rbac::Rule};
 use crate::{
-    authn::{Identity, MASTERS},
+    authn::{Identity, MASTERS, review::strings},
     request::Attributes,
 };
 
@@ -18,15 +18,7 @@ pub async fn for_self(authorizer: &Authorizer, who: &Identity, body: Value) -> R
 /// Answers a SubjectAccessReview; a local one is about its own namespace only.
 pub async fn for_subject(authorizer: &Authorizer, body: Value, local: Option<&str>) -> Result<Value, Status> {
     let spec = body.get("spec").cloned().unwrap_or_default();
-    let texts = |field: &str| -> Vec<String> {
-        spec.get(field)
-            .and_then(Value::as_array)
-            .into_iter()
-            .flatten()
-            .filter_map(Value::as_str)
-            .map(str::to_owned)
-            .collect()
-    };
+    let texts = |field: &str| strings(spec.get(field));
     let text = |field: &str| spec.get(field).and_then(Value::as_str).unwrap_or_default().to_owned();
     let (user, groups) = (text("user"), texts("groups"));
     if user.is_empty() && groups.is_empty() {

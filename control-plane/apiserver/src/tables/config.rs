@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::{
     AGE, CREATED_AT, Column, NAME, Row, Tables,
-    cell::{self, entries, items, text},
+    cell::{self, count, entries, items, text},
     number as numeric, text as column,
 };
 
@@ -15,10 +15,6 @@ pub(super) const TABLES: Tables = &[
     ("", "resourcequotas", QUOTAS),
     ("", "limitranges", &[NAME, CREATED_AT]),
 ];
-
-fn count<T>(items: impl Iterator<Item = T>) -> i64 {
-    i64::try_from(items.count()).unwrap_or(i64::MAX)
-}
 
 const CONFIG_MAPS: &[Column] = &[
     NAME,

@@ -5,7 +5,7 @@ use serde_json::Value;
 use super::{
     AGE, Column, NAME, Row, Tables,
     age::human_duration,
-    cell::{self, has, items, number, text},
+    cell::{self, count, flag, has, items, number, text},
     text as column, wide,
 };
 
@@ -85,10 +85,6 @@ fn summary(row: Row<'_>) -> Summary {
     sum
 }
 
-fn count<T>(items: impl Iterator<Item = T>) -> i64 {
-    i64::try_from(items.count()).unwrap_or(i64::MAX)
-}
-
 /// Follows the init containers up to the first that is not done. Answers whether there is one, and the restarts of
 /// sidecars so far.
 fn initialization(
@@ -140,10 +136,6 @@ fn main_containers(pod: &Value, sum: &mut Summary) {
     if sum.status == "Completed" && running {
         sum.status = if cell::condition(pod, "Ready") { "Running".into() } else { "NotReady".into() };
     }
-}
-
-fn flag(value: &Value, pointer: &str) -> bool {
-    value.pointer(pointer).and_then(Value::as_bool).unwrap_or(false)
 }
 
 fn termination(ended: &Value) -> String {

@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::{
     AGE, Column, NAME, Row, Tables, boolean,
-    cell::{self, items, text},
+    cell::{self, flag, items, text},
     number as numeric, text as column, wide,
 };
 
@@ -114,14 +114,10 @@ const CLASSES: &[Column] = &[
     AGE,
 ];
 
-fn flag(object: &Value, pointer: &str) -> bool {
-    object.pointer(pointer).and_then(Value::as_bool).unwrap_or(false)
-}
-
 const CSI_NODES: &[Column] = &[
     NAME,
     numeric("Drivers", "Number of drivers on the node.", |row| {
-        i64::try_from(items(row.object, "/spec/drivers").count()).unwrap_or(i64::MAX).into()
+        cell::count(items(row.object, "/spec/drivers")).into()
     }),
     AGE,
 ];

@@ -51,7 +51,8 @@ pub fn is_unchanged(registry: &Registry, claims: &Claims, seen: BoundRevisions) 
     })
 }
 
-pub(super) fn find(registry: &Registry, resource: &str, namespace: &str, name: &str) -> Option<Arc<Encoded>> {
+/// An object of the core group, from the watch cache.
+pub fn find(registry: &Registry, resource: &str, namespace: &str, name: &str) -> Option<Arc<Encoded>> {
     registry.cached(&GroupVersionResource::new("", "v1", resource))?.get(namespace, name).cloned()
 }
 
