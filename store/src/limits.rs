@@ -479,12 +479,15 @@ pub(crate) const IN_MEMORY_SIZES: crate::Sizes = crate::Sizes {
 #[cfg(not(target_os = "linux"))]
 pub(crate) const MACHINE_MEMORY_BYTES: usize = 2 << 30;
 
-/// Groups of keys that have a floor and a size of their own. Further keys belong to the group of their rule. A large
-/// cluster has some hundred resources.
-pub const RETENTION_GROUPS_MAX: usize = 2048;
+/// Groups of keys that have a floor of their own, because the budget shortened their history. Further groups take their
+/// excess from the enclosing group. Half of the floors are reserved for floods, where that would do the most harm.
+pub const RETENTION_GROUPS_MAX: usize = 4096;
 
-/// Bytes of the prefix of such a group: all of them are in one record.
-pub const RETENTION_PREFIX_BYTES_MAX: usize = 384;
+/// A group is flooded if it exceeds its share by this fraction of the budget.
+pub const RETENTION_FLOOD_DIVISOR: u64 = 1024;
+
+/// Bytes of the prefix of a group: all of them are in one record.
+pub const RETENTION_PREFIX_BYTES_MAX: usize = 512;
 
 /// Bytes that a change takes beside its key, its record and the value it replaced: revisions and heads.
 pub const RETENTION_CHANGE_BYTES: u64 = 32;

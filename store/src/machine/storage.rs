@@ -246,6 +246,7 @@ impl Readers for Storage {
         // They may be higher than what was collected, after a restore.
         collected.groups().for_each(|(group, _)| floors.split(group));
         floors.raise(|group| collected.group_of(group).1);
+        floors.merge();
     }
 
     fn begin_purge(&self, revision: i64) {

@@ -14,9 +14,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use store_client::past::Floors;
+use store_client::past::{Floors, Retention};
 
 use super::Error;
+use super::budget::{self, Usage};
 use super::layout::{self, Done, Logged};
 use super::retention::{Collector, Plan};
 use crate::engine::{Batch, Engine, Reader};
@@ -41,13 +42,16 @@ pub fn step(engine: &dyn Engine, compacted: i64) -> Result<Step, Error> {
     Collector::open(engine.reader().as_ref())?.step(engine, &Plan::uniform(compacted), compacted, &())
 }
 
-/// What is to be removed.
-#[derive(Debug)]
-pub(super) struct Sweep {
-    /// Groups of keys, each with a compacted revision above its floor.
-    pub targets: BTreeMap<Bytes, i64>,
-    /// The batch ends with the revision that frees so many [bytes](kept_bytes).
-    pub bytes_max: u64,
+/// What is to be removed, for each group that has a floor.
+pub(super) type Sweep = BTreeMap<Bytes, Target>;
+
+/// How far the floor of a group is to rise.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Target {
+    /// A compacted revision above the floor.
+    pub revision: i64,
+    /// The floor stops earlier, at the revision that frees this many [bytes](kept_bytes).
+    pub bytes: u64,
 }
 
 /// One batch of a [`Sweep`], not written yet.
@@ -60,17 +64,23 @@ pub(super) struct Swept {
     pub versions: u64,
     pub bytes: u64,
     /// The [bytes](kept_bytes) that it frees, by group.
-    pub freed: BTreeMap<Bytes, u64>,
+    pub freed: Usage,
 }
 
 /// Walks the change log for the group that is furthest behind, and for the others that it meets on the way.
-pub(super) fn sweep(reader: &dyn Reader, floors: &Floors, sweep: &Sweep) -> Result<Swept, Error> {
-    let spans = sweep.targets.iter().map(|(group, target)| (floors.group_of(group).1, *target));
+/// Lowers the target revision of each group that has freed its bytes.
+pub(super) fn sweep(
+    reader: &dyn Reader,
+    floors: &Floors,
+    retention: &Retention,
+    sweep: &mut Sweep,
+) -> Result<Swept, Error> {
+    let spans = sweep.iter().map(|(group, target)| (floors.group_of(group).1, target.revision));
     let Some((from, until)) = spans.min() else { return Ok(Swept::default()) };
     let (lower, upper) = (layout::log_start(from), layout::log_start(until + 1));
     let mut change_log = reader.scan_cursor(&lower, &upper);
     let mut swept = Swept { reached: from, ..Swept::default() };
-    let (mut revisions, mut freed) = (0, 0);
+    let mut revisions = 0;
     change_log.seek(&lower)?;
     while let Some((entry, record)) = change_log.entry() {
         let revision = layout::log_revision(entry)?;
@@ -78,7 +88,7 @@ pub(super) fn sweep(reader: &dyn Reader, floors: &Floors, sweep: &Sweep) -> Resu
             revisions += 1;
             let is_full =
                 revisions > GC_REVISIONS_PER_BATCH || swept.batch.writes().len() >= GC_WRITES_PER_BATCH;
-            if is_full || freed >= sweep.bytes_max {
+            if is_full {
                 // The next batch begins with `reached` once more, which is harmless.
                 return Ok(swept);
             }
@@ -86,17 +96,20 @@ pub(super) fn sweep(reader: &dyn Reader, floors: &Floors, sweep: &Sweep) -> Resu
         }
         let logged = Logged::decode(record)?;
         let (group, floor) = floors.group_of(logged.key);
-        if let Some(&target) =
-            sweep.targets.get(group).filter(|target| (floor..=**target).contains(&revision))
+        if let Some(target) =
+            sweep.get_mut(group).filter(|target| (floor..=target.revision).contains(&revision))
         {
             // The versions before the changes of the floor were removed by the batch that ended there.
             if revision > floor {
                 swept.remove_replaced(&logged, revision)?;
                 let bytes = kept_bytes(record, &logged);
-                *swept.freed.entry(group.clone()).or_default() += bytes;
-                freed += bytes;
+                swept.freed.add(budget::group_of(retention, logged.key), bytes);
+                target.bytes = target.bytes.saturating_sub(bytes);
+                if target.bytes == 0 {
+                    target.revision = revision;
+                }
             }
-            if revision < target || removes_last_deletion(&logged) {
+            if revision < target.revision || removes_last_deletion(&logged) {
                 swept.remove_change(entry, &logged, revision);
             }
         }

@@ -29,6 +29,7 @@
 //! watching.
 
 pub mod alarms;
+mod budget;
 mod change_set;
 pub mod changes;
 mod crc_combine;

@@ -6,19 +6,21 @@
 //! ```
 //!
 //! Each group of keys has a floor. It rises when the rule of the group says that changes are too old, or when all groups
-//! together exceed the budget and this one is the largest. To know their sizes, the collector counts each change once it
-//! is compacted, and commands pay nothing for it. Only the floors are stored: a member that starts counts again.
+//! together exceed the budget and this one uses more than its fair share. To know their sizes, the collector counts each
+//! change once it is compacted, and commands pay nothing for it. Only the floors are stored: a member that starts counts
+//! again. A group shares the floor of its rule until the budget shortens its history, so quiet tenants need no floor.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use store_client::past::{Floors, Retention};
 
-use super::gc::{self, Step, Sweep};
+use super::budget::{self, Usage};
+use super::gc::{self, Step, Sweep, Target};
 use super::layout::{self, Logged, Version};
 use super::{Error, entry::Entry, meta, times};
 use crate::engine::{Batch, Engine, Reader};
-use crate::limits::{GC_WRITES_PER_BATCH, RETENTION_GROUPS_MAX, RETENTION_PREFIX_BYTES_MAX};
+use crate::limits::{GC_WRITES_PER_BATCH, RETENTION_FLOOD_DIVISOR, RETENTION_GROUPS_MAX};
 
 /// What may be removed now.
 #[derive(Clone, Debug)]
@@ -74,7 +76,7 @@ pub struct Collector {
     /// Everything before this revision is left over from before a restore.
     history_start: i64,
     /// Bytes of the changes of each group above its floor, up to `counted`.
-    bytes: BTreeMap<Bytes, u64>,
+    usage: Usage,
     counted: i64,
 }
 
@@ -82,7 +84,7 @@ impl Collector {
     /// Goes on where the state says.
     pub fn open(reader: &dyn Reader) -> Result<Self, Error> {
         let (floors, history_start) = (meta::read_floors(reader)?, meta::read_history_start(reader)?);
-        Ok(Self { floors, history_start, bytes: BTreeMap::new(), counted: 0 })
+        Ok(Self { floors, history_start, usage: Usage::default(), counted: 0 })
     }
 
     /// The revision up to which all keys were collected.
@@ -102,6 +104,7 @@ impl Collector {
         let has_rules = !plan.retention.rules.is_empty();
         let without_rules = Plan { least: plan.least, ..Plan::uniform(plan.until) };
         let plan = if has_rules { plan } else { &without_rules };
+        self.floors.merge();
         plan.retention.rules.iter().for_each(|rule| self.floors.split(rule.prefix.as_bytes()));
         self.counted = self.counted.max(self.floors.lowest());
         // Counting comes first, so that nothing is removed that was not counted, and no purge is missed.
@@ -111,13 +114,11 @@ impl Collector {
                 return Ok(Step { more: true, versions: 0, bytes: 0, written });
             }
         }
-        let Some(sweep) = self.next_sweep(plan, compacted) else { return Ok(Step::default()) };
+        let Some(mut sweep) = self.next_sweep(plan, compacted) else { return Ok(Step::default()) };
         let gc::Swept { mut batch, reached, versions, bytes, freed } =
-            gc::sweep(reader.as_ref(), &self.floors, &sweep)?;
-        self.floors.raise(|group| sweep.targets.get(group).map_or(0, |target| reached.min(*target)));
-        for (group, freed) in freed {
-            self.bytes.entry(group).and_modify(|bytes| *bytes = bytes.saturating_sub(freed));
-        }
+            gc::sweep(reader.as_ref(), &self.floors, &plan.retention, &mut sweep)?;
+        self.floors.raise(|group| sweep.get(group).map_or(0, |target| reached.min(target.revision)));
+        self.usage.subtract(&freed);
         let more = self.next_sweep(plan, compacted).is_some();
         if !more {
             for time in times::before(reader.as_ref(), self.floors.lowest(), plan.kept_since_ms)? {
@@ -130,22 +131,38 @@ impl Collector {
         Ok(Step { more, versions, bytes, written: gc::bytes_of(&batch) })
     }
 
-    /// What is too old, or else the oldest of the largest group if all are too much.
-    fn next_sweep(&self, plan: &Plan, compacted: i64) -> Option<Sweep> {
+    /// The changes that are too old, or else those that exceed the budget.
+    fn next_sweep(&mut self, plan: &Plan, compacted: i64) -> Option<Sweep> {
         let due = self.floors.groups().filter_map(|(group, floor)| {
-            let target = plan.floor_of(group).max(self.history_start).min(compacted);
-            (target > floor).then(|| (group.clone(), target))
+            let revision = plan.floor_of(group).max(self.history_start).min(compacted);
+            (revision > floor).then(|| (group.clone(), Target { revision, bytes: u64::MAX }))
         });
-        let targets: BTreeMap<_, _> = due.collect();
-        if !targets.is_empty() {
-            return Some(Sweep { targets, bytes_max: u64::MAX });
+        let due: Sweep = due.collect();
+        let sweep = if due.is_empty() { self.over_budget(&plan.retention) } else { due };
+        (!sweep.is_empty()).then_some(sweep)
+    }
+
+    /// The oldest changes of the groups that exceed their share. Gives those groups floors of their own.
+    fn over_budget(&mut self, retention: &Retention) -> Sweep {
+        let mut excess: BTreeMap<Bytes, u64> = BTreeMap::new();
+        for (group, bytes) in self.usage.excess(retention) {
+            let is_flood = bytes > retention.bytes_max / RETENTION_FLOOD_DIVISOR;
+            let groups_max = if is_flood { RETENTION_GROUPS_MAX } else { RETENTION_GROUPS_MAX / 2 };
+            // Nested groups are split off too, so that their floors do not rise with this one.
+            for nested in self.usage.groups_within(&group) {
+                if self.floors.groups().len() < groups_max {
+                    self.floors.split(nested);
+                }
+            }
+            *excess.entry(self.floors.group_of(&group).0.clone()).or_default() += bytes;
         }
-        let excess = self.bytes.values().sum::<u64>().saturating_sub(plan.retention.bytes_max);
-        let movable = self.bytes.iter().filter(|(group, _)| self.floors.group_of(group).1 < self.counted);
-        let (group, bytes) = movable.max_by_key(|(_, bytes)| **bytes).filter(|_| excess > 0)?;
-        // A part at a time, because soon another group may be the largest.
-        let bytes_max = excess.min(bytes / 8 + 1);
-        Some(Sweep { targets: BTreeMap::from([(group.clone(), self.counted)]), bytes_max })
+        let movable = self.floors.groups().filter(|(_, floor)| *floor < self.counted);
+        let targets = movable.filter_map(|(prefix, _)| {
+            // Earlier rules may have left floors inside a group.
+            let bytes = *excess.get(prefix).or_else(|| excess.get(budget::group_of(retention, prefix)))?;
+            Some((prefix.clone(), Target { revision: self.counted, bytes }))
+        });
+        targets.collect()
     }
 
     /// Counts one batch of changes, and carries out the purges among them. Returns the bytes written for that.
@@ -168,14 +185,8 @@ impl Collector {
             }
             (self.counted, records) = (revision, records + 1);
             let logged = Logged::decode(record)?;
-            if let Some(prefix) = group_prefix(logged.key, retention.group_depth)
-                && self.floors.groups().len() < RETENTION_GROUPS_MAX
-            {
-                self.floors.split(prefix);
-            }
-            let (group, floor) = self.floors.group_of(logged.key);
-            if revision > floor {
-                *self.bytes.entry(group.clone()).or_default() += gc::kept_bytes(record, &logged);
+            if revision > self.floors.group_of(logged.key).1 {
+                self.usage.add(budget::group_of(retention, logged.key), gc::kept_bytes(record, &logged));
             }
             let purges = retention.purge_prefix.as_ref();
             if let Some(key) = purges.and_then(|prefix| logged.key.strip_prefix(prefix.as_bytes())) {
@@ -187,13 +198,6 @@ impl Collector {
         self.counted = compacted;
         Ok(written)
     }
-}
-
-/// A key up to its n-th slash.
-fn group_prefix(key: &[u8], depth: usize) -> Option<&[u8]> {
-    let bytes = key.iter().take(RETENTION_PREFIX_BYTES_MAX).enumerate();
-    let (at, _) = bytes.filter(|(_, byte)| **byte == b'/').nth(depth.checked_sub(1)?)?;
-    Some(&key[..=at])
 }
 
 /// Erases the values of a key that were replaced before a compacted revision. No command, watch or hash reads those.

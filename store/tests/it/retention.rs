@@ -94,7 +94,12 @@ fn random_retention(chance: &mut StdRng) -> Retention {
         .map(|_| (*PREFIXES.choose(chance).unwrap(), *[0, 5, 20, 1000].choose(chance).unwrap()))
         .collect();
     let bytes_max = *[300, 1500, u64::MAX, u64::MAX].choose(chance).unwrap();
-    Retention { bytes_max, group_depth: chance.random_range(0..3), ..retention(&rules) }
+    Retention {
+        bytes_max,
+        group_depth: chance.random_range(0..3),
+        has_tenants: chance.random(),
+        ..retention(&rules)
+    }
 }
 
 fn random_txn(chance: &mut StdRng) -> Txn {
@@ -241,6 +246,30 @@ fn a_flood_shortens_the_past_of_its_own_group() {
     let changes =
         ["r/quiet/", "r/loud/"].map(|prefix| all_changes(&local, &KeyRange::prefix(prefix), 0).len());
     assert!(changes.iter().all(|count| (7..=11).contains(count)), "a small budget is shared: {changes:?}");
+}
+
+#[test]
+fn a_tenant_that_floods_many_groups_shortens_only_its_own_history() {
+    let local = Local::in_memory();
+    let retention =
+        Retention { bytes_max: 600_000, group_depth: 1, has_tenants: true, ..retention(&[("", 1_000_000)]) };
+    // More tenants than there can be floors.
+    for batch in 0..50 {
+        let puts = (0..100).map(|tenant| Op::put(format!("0/t{batch}-{tenant}/k"), ""));
+        local.run(Command::Txn(of(puts.collect()))).unwrap();
+    }
+    // This group is larger than any single group of the flood.
+    for _ in 0..100 {
+        write(&local, "0/quiet/k", vec![7; 1000]);
+    }
+    for number in 0..1000 {
+        write(&local, &format!("{}/loud/{}", number % 20, number % 3), vec![7; 1000]);
+    }
+    collect(&local, &retention);
+    let local = local.reopen();
+    assert_eq!((floor(&local, "0/quiet/"), floor(&local, "0/t")), (1, 1));
+    let kept = all_changes(&local, &KeyRange::prefix("0/loud/"), 0).len();
+    assert!((5..15).contains(&kept), "{kept} of 50 changes");
 }
 
 #[test]

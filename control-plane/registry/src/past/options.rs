@@ -34,7 +34,7 @@ pub struct Options {
     /// and can be read only within the store's window. Leases, Events, endpoints and IP addresses that are not named here are kept for
     /// four hours, and have no such list.
     pub resources: BTreeMap<String, Duration>,
-    /// Bytes of old values beyond the store's window; default 512 MiB. Beyond that the resource that has most loses its oldest.
+    /// Bytes of old values beyond the store's window; default 512 MiB. Beyond that the namespace that uses the most loses its oldest.
     pub bytes_max: u64,
 }
 
@@ -77,8 +77,14 @@ impl Options {
         }
         let rules =
             times.into_iter().map(|(prefix, time)| Rule { prefix, seconds: time.as_secs() }).collect();
-        // A key up to its fourth slash is a resource.
-        Retention { rules, bytes_max: self.bytes_max, group_depth: 4, purge_prefix: Some(PURGED.to_owned()) }
+        // A key up to its fourth slash is a resource. If a fifth follows, it ends the namespace.
+        Retention {
+            rules,
+            bytes_max: self.bytes_max,
+            group_depth: 4,
+            has_tenants: true,
+            purge_prefix: Some(PURGED.to_owned()),
+        }
     }
 
     /// Whether the changes of a resource are listed.

@@ -58,6 +58,11 @@ impl Floors {
         })
     }
 
+    /// Removes the groups that are not [distinct](Self::distinct). Every key keeps its floor.
+    pub fn merge(&mut self) {
+        *self = self.distinct().map(|(prefix, floor)| (prefix.clone(), floor)).collect();
+    }
+
     /// The lowest floor of all.
     pub fn lowest(&self) -> i64 {
         self.0.values().copied().min().unwrap_or(0)
@@ -119,7 +124,8 @@ mod tests {
             let applying = groups.iter().filter(|(prefix, _)| key.starts_with(prefix));
             applying.max_by_key(|(prefix, _)| prefix.len()).unwrap().1
         };
-        let fewer: Floors = floors.distinct().map(|(prefix, floor)| (prefix.clone(), floor)).collect();
+        let mut fewer = floors.clone();
+        fewer.merge();
         assert_eq!(fewer.groups().len(), groups.len() - 1);
         for (at, start) in keys.iter().enumerate() {
             let ends = keys[at + 1..].iter().step_by(3);

@@ -29,11 +29,15 @@ pub struct Retention {
     /// The rule with the longest prefix of a key applies; none by default. Keys without a rule are kept for the store's
     /// window of history, and no rule is shorter than that window.
     pub rules: Vec<Rule>,
-    /// Bytes of compacted changes that are kept, before compression; 512 MiB. Beyond that, the group of keys that takes
-    /// the most loses its oldest changes. It is less on a disk that has little space left.
+    /// Bytes of compacted changes that are kept, before compression; 512 MiB. Beyond that, the tenants that use the most
+    /// lose the oldest changes of their largest groups. It is less on a disk that has little space left. It applies only if
+    /// there are rules, and then also limits the bytes written since the last compaction.
     pub bytes_max: u64,
     /// Keys that are equal up to their n-th `/` are a group of their own for `bytes_max`; 0, for one group for each rule.
     pub group_depth: usize,
+    /// Whether the next segment of a key, if a `/` follows it, names a tenant and is part of the group; false. With a
+    /// depth of 1, `a/x/1` and `b/x/2` are in two groups of the tenant `x`. Any other group counts as its own tenant.
+    pub has_tenants: bool,
     /// A change of the key that is this prefix followed by another key purges that other key: once the change is
     /// compacted, the values that the other key had no longer are erased. They read with version 0. None by default.
     pub purge_prefix: Option<String>,
@@ -41,7 +45,13 @@ pub struct Retention {
 
 impl Default for Retention {
     fn default() -> Self {
-        Self { rules: Vec::new(), bytes_max: 512 << 20, group_depth: 0, purge_prefix: None }
+        Self {
+            rules: Vec::new(),
+            bytes_max: 512 << 20,
+            group_depth: 0,
+            has_tenants: false,
+            purge_prefix: None,
+        }
     }
 }
 
