@@ -12,7 +12,7 @@ pub(crate) const CRD_TIMEOUT: Duration = Duration::from_secs(120);
 /// Most servers of a cluster in one process. More members of a Raft group only make it slower.
 pub(crate) const CLUSTER_SERVERS_MAX: usize = 9;
 
-/// Seconds for which the store keeps every revision whatever its size. Retention by resource goes on from there.
+/// Seconds for which the store keeps every revision, size permitting. Retention by resource goes on from there.
 /// Lists are continued for five minutes.
 pub(crate) const HISTORY_WINDOW_S: u64 = 600;
 

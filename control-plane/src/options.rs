@@ -134,7 +134,7 @@ pub struct Options {
     /// Directory of manifests that are applied server-side and pruned. None by default.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub manifests_dir: Option<PathBuf>,
-    /// For how long the store keeps every revision whatever its size, such as `1h`; at least `1m`. 10 minutes when not set, and 4 hours
+    /// For how long the store keeps every revision, size permitting, such as `1h`; at least `1m`. 10 minutes when not set, and 4 hours
     /// if history is disabled. Give all servers the same.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub history_window: Option<String>,
@@ -142,7 +142,8 @@ pub struct Options {
     /// By default 3 days, and 4 hours for pods, Leases, Events and endpoints. Give all servers the same.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub history_retention: Vec<String>,
-    /// Megabytes of old values outside that window, beyond which the oldest are removed; 512 when not set. Give all servers the same.
+    /// Megabytes of old values outside that window, beyond which the largest namespace loses its oldest; 512 when not set.
+    /// The window ends early when it reaches the same size. Give all servers the same.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub history_size_mb: Option<u64>,
     /// After an upgrade by hand: for how long all servers run this binary before they store what the previous one cannot read, and

@@ -495,6 +495,15 @@ pub const RETENTION_CHANGE_BYTES: u64 = 32;
 /// Retention takes at most this fraction of the space that is left until puts are refused, so that it gives way first.
 pub const RETENTION_SPARE_DIVISOR: u64 = 4;
 
+/// Percentage of the disk that does not count as such space. Other programs need it: a kubelet evicts pods below 15 %.
+pub const RETENTION_DISK_FREE_PERCENT: u64 = 15;
+
+/// Fraction of the remaining space that retention may take even below that percentage, which is a lot on a large disk.
+pub const RETENTION_CROWDED_DIVISOR: u64 = 256;
+
+/// Time between two checks of the size of the history window. However fast clients write, a watch may lag this long.
+pub const HISTORY_SIZE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
 /// Bytes that retention keeps however full the disk is: they would not save it, and somebody will ask what happened.
 pub const RETENTION_BYTES_MIN: u64 = 16 << 20;
 

@@ -80,13 +80,13 @@ pub struct Server {
     /// An existing Prometheus for the console: a URL, or NAMESPACE/SERVICE:PORT [default: that of `kontiki addon`, if enabled]
     #[arg(long, value_name = "LOCATION")]
     prometheus: Option<String>,
-    /// Time for which the store keeps every revision whatever its size. Give all servers the same [default: 10m]
+    /// Time for which the store keeps every revision, unless they exceed --history-size-mb. Give all servers the same [default: 10m]
     #[arg(long, value_name = "DURATION")]
     history_window: Option<String>,
     /// Time for which old values of resources are kept, such as 7d,pods=1h,secrets=0. Give all servers the same [default: 3d, and 4h for pods, Leases, Events and endpoints]
     #[arg(long, value_name = "RULES", value_delimiter = ',')]
     history_retention: Vec<String>,
-    /// Size in megabytes of old values outside that window, beyond which the oldest are removed [default: 512]
+    /// Size in megabytes of old values outside that window, beyond which the largest namespace loses its oldest [default: 512]
     #[arg(long, value_name = "MB")]
     history_size_mb: Option<u64>,
     /// After an upgrade by hand: time for which all servers can return to the old binary, and serve its version of Kubernetes [default: 24h]

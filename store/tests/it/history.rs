@@ -334,6 +334,13 @@ async fn what_clients_compact_stays_history_until_the_window_is_over_or_somebody
     server.stop().await.unwrap();
 }
 
+/// Skips time on the monotonic clock of a single-threaded runtime.
+pub async fn skip(seconds: u64) {
+    tokio::time::pause();
+    tokio::time::advance(std::time::Duration::from_secs(seconds)).await;
+    tokio::time::resume();
+}
+
 /// A member whose clock begins at a time.
 fn clock_from(start_unix_ms: u64) -> Seams {
     let started = tokio::time::Instant::now();

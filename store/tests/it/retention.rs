@@ -20,6 +20,7 @@ use store_client::past::{Author, Changes, Past, Record, Retention, Rule};
 use store_client::testing::{DEADLINE, list, put};
 use store_client::{Error, KeyRange, Kv, Op, Range, Revision, Txn};
 
+use crate::history::skip;
 use crate::local::Local;
 use crate::single::quick;
 
@@ -348,6 +349,22 @@ fn a_purge_erases_the_old_values_of_one_key_once_it_is_compacted() {
     assert_eq!(engine.reader().verify(b"", 0).unwrap(), None, "no long value is left");
     collect(&local, &Retention::default());
     assert_eq!(entries(engine.as_ref(), layout::VERSIONS), 3);
+}
+
+#[tokio::test]
+async fn a_fast_writer_loses_its_own_history_within_the_window() {
+    let history_retention = Retention { bytes_max: 4 << 20, has_tenants: true, ..retention(&[("", 86_400)]) };
+    let server = Server::start(Options { history_retention, ..quick(Options::in_memory()) }).await.unwrap();
+    let kv = server.handle();
+    let old = put(&kv, "quiet/k", "old").await;
+    put(&kv, "quiet/k", "new").await;
+    while kv.oldest(KeyRange::prefix("loud/")).await.unwrap().all <= old {
+        assert!(kv.revision().0 < 200, "the window grows without a bound");
+        kv.txn(of(vec![Op::put("loud/k", vec![7; 1 << 20])])).await.unwrap();
+        skip(1).await;
+    }
+    assert_eq!(kv.page_at(at(KeyRange::prefix("quiet/"), old.0)).await.unwrap().kvs[0].value, "old");
+    server.stop().await.unwrap();
 }
 
 async fn put_by_ann(kv: &Handle, key: &'static str, value: &'static str) -> Revision {

@@ -67,7 +67,9 @@ impl Options {
     /// What the store has to keep for these options. Give it to the store below the registry.
     pub fn store_retention(&self) -> Retention {
         if !self.enabled {
-            return Retention::default();
+            // This rule keeps nothing beyond the window, but makes the budget apply.
+            let rules = vec![Rule { prefix: String::new(), seconds: 0 }];
+            return Retention { rules, bytes_max: self.bytes_max, ..Retention::default() };
         }
         let mut times = BTreeMap::from([(String::new(), SHORT), (OBJECTS.to_owned(), self.retention)]);
         let named = self.resources.iter().map(|(name, time)| (name.as_str(), *time));

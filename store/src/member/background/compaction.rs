@@ -16,11 +16,11 @@ use store_client::Revision;
 use tokio::time::{Duration, Instant, timeout};
 
 use super::super::{Handle, run_blocking};
-use super::ticks;
+use super::{history_size, ticks};
 use crate::Error;
 use crate::limits::{
     HISTORY_SAMPLES, NOTE_INTERVAL_MIN, NOTE_INTERVAL_UNBOUNDED, NOTES_PER_WINDOW, REPLAY_MAX,
-    RETENTION_BYTES_MIN, RETENTION_SPARE_DIVISOR, SPACE_CHECK_INTERVAL,
+    SPACE_CHECK_INTERVAL,
 };
 use crate::machine::{GcStep, Machine, command::Command};
 use crate::mvcc::retention::Plan;
@@ -92,7 +92,7 @@ pub async fn compact_by_count(member: Handle) -> Result<(), Error> {
     }
 }
 
-async fn compact(member: &Handle, revision: i64) {
+pub(super) async fn compact(member: &Handle, revision: i64) {
     match member.propose(&Command::Compact(Revision(revision))).await {
         Ok(_) => tracing::debug!(revision, "history was compacted"),
         Err(store_client::Error::Compacted { .. }) => {}
@@ -143,8 +143,7 @@ fn plan(member: &Handle, window: Option<Duration>) -> Result<Plan, crate::mvcc::
     };
     let until = window.filter(|_| !space.is_scarce()).map_or(Ok(i64::MAX), revision_ago)?;
     let mut retention = member.options().history_retention.clone();
-    let room = space.spare_bytes().map_or(u64::MAX, |spare| spare / RETENTION_SPARE_DIVISOR);
-    retention.bytes_max = retention.bytes_max.min(room.max(RETENTION_BYTES_MIN));
+    retention.bytes_max = history_size::budget(member);
     let mut revisions_ago: BTreeMap<u64, i64> =
         retention.rules.iter().map(|rule| (rule.seconds, 0)).collect();
     for (seconds, revision) in &mut revisions_ago {

@@ -3,7 +3,6 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use raft::disk::{Disk as _, RealDisk};
 use store_client::Error;
 use tokio::sync::Notify;
 use tokio::time::sleep;
@@ -21,6 +20,7 @@ pub struct DiskSpace {
     /// Bytes that must be free for puts to be accepted.
     needed_bytes: AtomicU64,
     free_bytes: AtomicU64,
+    total_bytes: AtomicU64,
     check_soon: Notify,
 }
 
@@ -38,6 +38,11 @@ impl DiskSpace {
     /// Whether the disk is full, or will be soon.
     pub fn is_scarce(&self) -> bool {
         self.is_scarce.load(Ordering::Relaxed)
+    }
+
+    /// The size of the disk; 0 if it was not checked.
+    pub fn total_bytes(&self) -> u64 {
+        self.total_bytes.load(Ordering::Relaxed)
     }
 
     /// Bytes that can be written until puts are refused; `None` if the disk was not checked.
@@ -80,7 +85,10 @@ pub async fn watch(member: Handle) -> Result<(), crate::Error> {
     loop {
         let looking = member.clone();
         let look = move || {
-            let free_bytes = RealDisk.free_bytes(&looking.options().data_dir)?;
+            let disk = rustix::fs::statvfs(looking.options().data_dir.as_path())?;
+            let [free_bytes, total_bytes] =
+                [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize));
+            looking.shared.disk_space.total_bytes.store(total_bytes, Ordering::Relaxed);
             Ok::<_, std::io::Error>((free_bytes, needed_bytes(&looking)))
         };
         let mut is_near = false;

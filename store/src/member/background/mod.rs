@@ -5,6 +5,7 @@
 //! | [`leases`] | ends leases that expire | the leader |
 //! | [`tokens`] | renews tokens that clients use, and ends those that expire | all; the leader |
 //! | [`compaction`] | compacts history that is too old, and removes from the disk what is compacted | the leader; all |
+//! | [`history_size`] | compacts early when the history window takes too much space | all |
 //! | [`membership`] | gives learners their votes, and tells the cluster where this member is | the leader; all |
 //! | [`upgrades`] | lets the cluster use new formats once all members know them | the leader |
 //! | [`corruption_check`] | checks that all members have the same data | the leader |
@@ -18,6 +19,7 @@ mod backups;
 mod compaction;
 pub mod corruption_check;
 pub mod disk_space;
+mod history_size;
 mod leases;
 mod membership;
 mod tokens;
@@ -56,6 +58,9 @@ pub fn start(tasks: &mut Tasks, member: &Handle, stop: &CancellationToken) {
     }
     start(Box::pin(compaction::compact_by_age(all())));
     start(Box::pin(compaction::remove_compacted(all())));
+    if options.history_window_s > 0 && !options.history_retention.rules.is_empty() {
+        start(Box::pin(history_size::compact_by_size(all())));
+    }
     if options.history_revisions > 0 {
         start(Box::pin(compaction::compact_by_count(all())));
     }

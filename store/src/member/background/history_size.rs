@@ -1,0 +1,66 @@
+//! Bounds history in bytes, so that a fast writer cannot fill the disk within the history window.
+//!
+//! Only compacted revisions can be removed. A member therefore compacts early once the writes since the last compaction
+//! reach the budget. That erases nothing by itself: [retention](crate::mvcc::retention) decides whose changes go. Every
+//! member does this for its own disk, and the compaction is an ordinary command (invariant S5).
+
+use super::super::Handle;
+use super::{compaction::compact, ticks};
+use crate::Error;
+use crate::limits::{
+    HISTORY_SIZE_CHECK_INTERVAL, RETENTION_BYTES_MIN, RETENTION_CHANGE_BYTES, RETENTION_CROWDED_DIVISOR,
+    RETENTION_DISK_FREE_PERCENT, RETENTION_SPARE_DIVISOR,
+};
+
+/// Compacts each time half of the budget was written, up to the previous such point. The other half remains for watches
+/// that lag behind.
+pub async fn compact_by_size(member: Handle) -> Result<(), Error> {
+    let position = || {
+        let metrics = member.machine().metrics();
+        (member.revision().0, metrics.put_bytes.get() + metrics.puts.get() * RETENTION_CHANGE_BYTES)
+    };
+    let (mut marked_revision, mut marked_bytes) = position();
+    let mut ticks = ticks(HISTORY_SIZE_CHECK_INTERVAL);
+    loop {
+        ticks.tick().await;
+        let (revision, bytes) = position();
+        if bytes - marked_bytes < budget(&member).max(RETENTION_BYTES_MIN) / 2 {
+            continue;
+        }
+        if marked_revision > member.machine().revisions().compacted {
+            compact(&member, marked_revision).await;
+        }
+        (marked_revision, marked_bytes) = (revision, bytes);
+    }
+}
+
+/// Bytes that the window may take on this member now. Compacted changes may take the same again.
+pub(super) fn budget(member: &Handle) -> u64 {
+    let space = &member.shared.disk_space;
+    let allowed = space.spare_bytes().map_or(u64::MAX, |spare| disk_budget(spare, space.total_bytes()));
+    member.options().history_retention.bytes_max.min(allowed)
+}
+
+/// The budget on a disk of `total` bytes that takes `spare` more before puts are refused.
+fn disk_budget(spare: u64, total: u64) -> u64 {
+    let unreserved = spare.saturating_sub(total / 100 * RETENTION_DISK_FREE_PERCENT);
+    (unreserved / RETENTION_SPARE_DIVISOR).max(spare / RETENTION_CROWDED_DIVISOR).max(RETENTION_BYTES_MIN)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn history_leaves_part_of_the_disk_to_other_programs() {
+        for (spare_mib, total_mib, budget_mib) in [
+            (11_000, 20_000, 2000),
+            (3400, 20_000, 100),
+            (2000, 20_000, 16),
+            (0, 20_000, 16),
+            (102_400, 1_000_000, 400),
+        ] {
+            assert_eq!(disk_budget(spare_mib << 20, total_mib << 20) >> 20, budget_mib, "{spare_mib}");
+        }
+    }
+}
