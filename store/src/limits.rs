@@ -301,6 +301,15 @@ pub const NOTE_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// Time between two notes of time when history is kept for ever.
 pub const NOTE_INTERVAL_UNBOUNDED: Duration = Duration::from_secs(60);
 
+/// How long a leader whose clock seems to be behind records no times. After that, the recorded times count as wrong.
+pub const CLOCK_BEHIND_MAX: Duration = Duration::from_secs(3600);
+
+/// The age of a revision is underestimated by at most this fraction, so history is kept that much longer.
+pub const AGE_PRECISION_DIVISOR: u32 = 16;
+
+/// Time between two writes of the ages of revisions, a kilobyte or two. A restart forgets up to this much time.
+pub const AGES_SAVE_INTERVAL: Duration = Duration::from_secs(60);
+
 /// Comparisons of two moments under way at one member. Each holds on to files of the engine until it ends.
 pub const DIFFS_MAX: usize = 8;
 

@@ -303,6 +303,7 @@ impl Writer<'_> {
             Some(&layout::VERSIONS) => self.version(key, &value),
             Some(&layout::LOG) if layout::log_revision(&key)? > self.at => Ok(()),
             Some(&layout::TIMES) if !self.keep_times => Ok(()),
+            Some(&layout::META) if !self.keep_times && key == meta::ages_key() => Ok(()),
             // Made anew from the versions: at an older revision other keys hung on the leases.
             Some(&layout::ATTACHMENTS) => Ok(()),
             // Of members that are not those of the new cluster.

@@ -27,11 +27,14 @@ impl Past for Handle {
 
     async fn revision_at(&self, unix_us: u64) -> Result<Option<Revision>, Error> {
         self.read_index().await?;
-        if unix_us / 1000 > self.unix_ms() {
-            return Ok(Some(self.revision()));
-        }
-        let machine = self.machine().clone();
-        self.run_read(move || Ok(machine.exact_revision_at(unix_us)?)).await
+        let (machine, now_ms) = (self.machine().clone(), self.unix_ms());
+        self.run_read(move || {
+            if unix_us / 1000 > now_ms && !machine.is_clock_behind(now_ms)? {
+                return Ok(Some(Revision(machine.revisions().current)));
+            }
+            Ok(machine.exact_revision_at(unix_us)?)
+        })
+        .await
     }
 
     async fn time_of(&self, revision: Revision) -> Result<u64, Error> {

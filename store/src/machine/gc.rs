@@ -6,16 +6,17 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 use super::storage::Storage;
-use crate::limits::GC_BYTES_PER_FLUSH;
+use crate::engine::Batch;
+use crate::limits::{AGES_SAVE_INTERVAL, GC_BYTES_PER_FLUSH};
 use crate::metrics::Metrics;
-use crate::mvcc;
 use crate::mvcc::retention::{Collector, Plan};
+use crate::mvcc::{self, ages::Ages, meta};
 
 /// What came of a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,6 +37,10 @@ pub struct GarbageCollector {
     unflushed: Mutex<Unflushed>,
     /// `None` until the first step on this state.
     collector: Mutex<Option<Collector>>,
+    /// `None` until they are first needed for this state.
+    ages: Mutex<Option<Ages>>,
+    /// Time by which the ages advanced since they were written.
+    unsaved: Mutex<Duration>,
     /// There may be more to remove.
     work: Notify,
     /// Up to which revision somebody waits for the removal.
@@ -60,6 +65,8 @@ impl GarbageCollector {
             metrics,
             unflushed: Mutex::default(),
             collector: Mutex::default(),
+            ages: Mutex::default(),
+            unsaved: Mutex::default(),
             work: Notify::new(),
             requested: AtomicI64::new(0),
             collected: watch::Sender::new(0),
@@ -105,6 +112,32 @@ impl GarbageCollector {
         Ok(GcStep::Done)
     }
 
+    /// Records that the member has run for `elapsed` since the last call. Blocks.
+    pub(crate) fn advance_ages(&self, elapsed: Duration) -> Result<(), mvcc::Error> {
+        self.with_ages(|ages| ages.advance(elapsed, self.storage.revisions().current))?;
+        let mut unsaved = self.unsaved.lock();
+        *unsaved += elapsed;
+        if *unsaved >= AGES_SAVE_INTERVAL {
+            let _no_replacement = self.storage.lock_removal();
+            let mut batch = Batch::default();
+            batch.put(meta::ages_key(), self.with_ages(|ages| ages.encode())?);
+            self.storage.engine().write(&batch)?;
+            *unsaved = Duration::ZERO;
+        }
+        Ok(())
+    }
+
+    /// See [`Ages::revision_aged`]. Blocks.
+    pub(crate) fn revision_aged(&self, age_min: Duration) -> Result<i64, mvcc::Error> {
+        self.with_ages(|ages| ages.revision_aged(age_min))
+    }
+
+    fn with_ages<T>(&self, run: impl FnOnce(&mut Ages) -> T) -> Result<T, mvcc::Error> {
+        let mut kept = self.ages.lock();
+        let ages = kept.take().map_or_else(|| Ages::read(self.storage.reader().as_ref()), Ok)?;
+        Ok(run(kept.insert(ages)))
+    }
+
     fn flush(&self, unflushed: &mut Unflushed) -> Result<bool, mvcc::Error> {
         let flushed = self.storage.engine().flush_deletions(unflushed.deleted_bytes)?;
         if flushed {
@@ -117,6 +150,7 @@ impl GarbageCollector {
     pub(super) fn reset(&self) {
         *self.unflushed.lock() = Unflushed::default();
         *self.collector.lock() = None;
+        *self.ages.lock() = None;
     }
 
     /// There may be more to remove, or what was kept may be removed now.

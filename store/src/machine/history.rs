@@ -93,6 +93,11 @@ impl Machine {
         times::at(self.storage.reader().as_ref(), unix_ms)
     }
 
+    /// See [`times::is_behind`].
+    pub fn is_clock_behind(&self, unix_ms: u64) -> Result<bool, mvcc::Error> {
+        times::is_behind(self.storage.reader().as_ref(), unix_ms)
+    }
+
     /// Calls `emit` with each key that differs between two revisions. See [`diff::between`].
     pub fn diff(
         &self,

@@ -28,9 +28,9 @@ impl Machine {
     /// users, or compacted revisions, of the old one.
     pub(super) fn replace_by_image(&self, image: &Path) -> Result<(), ApplyError> {
         let replacement = self.storage.begin_replacement();
-        self.gc.reset();
         self.auth.begin();
         let (revisions, floors) = replacement.replace_content(image)?;
+        self.gc.reset();
         self.applying.lock().reset();
         let reader = self.storage.reader();
         let level = check_level(meta::read_level(reader.as_ref())?, self.known_level)?;

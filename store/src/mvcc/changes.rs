@@ -99,7 +99,10 @@ fn last_change(reader: &dyn Reader, key: &[u8], at: i64) -> Result<Option<i64>, 
 pub fn revision_at(reader: &dyn Reader, unix_us: u64, newest: i64) -> Result<Option<i64>, Error> {
     let noted = |unix_ms| Ok::<_, Error>(times::at(reader, unix_ms)?.map(|time| time.revision.max(0)));
     let unix_ms = unix_us / 1000;
-    let after = noted(unix_ms.saturating_sub(AUTHOR_TIME_SLACK_MS))?.unwrap_or(0);
+    let start = times::at(reader, unix_ms.saturating_sub(AUTHOR_TIME_SLACK_MS))?;
+    let after = start.map_or(0, |time| time.revision.max(0));
+    // A later revision with an earlier time than this has an author whose clock was behind.
+    let plausible_ms = start.map_or(0, |time| time.unix_ms.saturating_sub(AUTHOR_TIME_SLACK_MS));
     let around = noted(unix_ms + AUTHOR_TIME_SLACK_MS)?.unwrap_or(0);
     let until = times::oldest(reader, around + 1)?.map_or(newest, |time| time.revision.min(newest));
     let (lower, upper) = (layout::log_start(after + 1), layout::log_start(until.max(after + 1) + 1));
@@ -110,6 +113,7 @@ pub fn revision_at(reader: &dyn Reader, unix_us: u64, newest: i64) -> Result<Opt
         let Some((entry, record)) = change_log.entry() else { break };
         let revision = layout::log_revision(entry)?;
         match layout::author_of(record)? {
+            Some((time, _)) if time / 1000 < plausible_ms => {}
             Some((time, _)) if time <= unix_us => last_before = Some(revision),
             Some(_) => first_later = first_later.min(revision),
             None => {}

@@ -7,6 +7,7 @@
 //! | `position` | opaque record of Raft: how far the log has been applied |
 //! | `scrubbed` | u64 LE: up to which compacted revision this member has [removed](super::gc) what nobody can read; the highest of the floors |
 //! | `floors` | the same by group of keys, where they differ. For each: varint revision, varint bytes of the prefix, prefix |
+//! | `ages` | how old revisions are on this member, see [`ages`](super::ages) |
 //! | `begins` | i64 LE: the first revision of a state that was restored from a copy without history; missing where all history was there |
 //! | `level` | u32 LE: the [level](crate::level) of the cluster; missing at the first one |
 
@@ -25,6 +26,7 @@ const NAME_REVISIONS: &[u8] = b"now";
 const NAME_POSITION: &[u8] = b"position";
 const NAME_COLLECTED: &[u8] = b"scrubbed";
 const NAME_FLOORS: &[u8] = b"floors";
+const NAME_AGES: &[u8] = b"ages";
 const NAME_HISTORY_START: &[u8] = b"begins";
 const NAME_LEVEL: &[u8] = b"level";
 
@@ -53,6 +55,11 @@ fn key(name: &[u8]) -> Bytes {
 /// The key of Raft's position.
 pub fn position_key() -> Bytes {
     key(NAME_POSITION)
+}
+
+/// The key of the [ages](super::ages) of revisions.
+pub fn ages_key() -> Bytes {
+    key(NAME_AGES)
 }
 
 /// Refuses a layout of another version.

@@ -28,6 +28,7 @@
 //! This module knows revisions, and which keys are attached to which lease. It must not know Raft, clocks, or who is
 //! watching.
 
+pub mod ages;
 pub mod alarms;
 mod budget;
 mod change_set;

@@ -7,6 +7,7 @@
 //! The leader regularly proposes a command with the time of its clock. Applying asks no clock (invariant S5), so every
 //! member has the same table. Later times never have smaller revisions. If a leader's clock was ahead, a later command
 //! may have an earlier time: then the entries after that time are removed, so that a wrong clock does no lasting harm.
+//! A leader whose own clock [is behind](is_behind) proposes nothing. History expires by [ages](super::ages), not by this table.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -74,6 +75,17 @@ pub fn oldest(reader: &dyn Reader, revision: i64) -> Result<Option<RevisionTime>
         }
     }
     Ok(Some(oldest))
+}
+
+/// Whether a clock that shows `unix_ms` is behind, so that recording it would remove correct entries.
+///
+/// If the later entries came from a clock that was ahead instead, they were all recorded after the entry before
+/// `unix_ms`, and the period that they span fits between that entry and now.
+pub fn is_behind(reader: &dyn Reader, unix_ms: u64) -> Result<bool, Error> {
+    let Some(last) = at(reader, u64::MAX)?.filter(|last| last.unix_ms > unix_ms) else { return Ok(false) };
+    let Some(before) = at(reader, unix_ms)? else { return Ok(true) };
+    let first_later = oldest(reader, before.revision + 1)?.unwrap_or(last);
+    Ok(last.unix_ms - first_later.unix_ms > unix_ms - before.unix_ms)
 }
 
 /// The keys of the times up to `unix_ms` whose revision is before `revision`.

@@ -256,7 +256,7 @@ async fn noted(handle: &Handle, revision: Revision) -> u64 {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn the_window_holds_after_a_restart() {
     let scratch = tempfile::tempdir().unwrap();
     let options = Options { history_window_s: 3600, ..quick(Options::single(scratch.path())) };
@@ -275,10 +275,16 @@ async fn the_window_holds_after_a_restart() {
     assert_eq!(kv.history().revision_at(start_unix_ms + 600_000).await.unwrap().revision, old.0);
     assert_eq!(list(&kv, "k", old.0).await, ["k=old"]);
     wait_until_noted(&kv, start_unix_ms + 1_800_000, new).await;
+    // Only running time counts. Neither this run nor the next is as long as the window.
+    skip(2400).await;
+    wait_until_noted(&kv, start_unix_ms + 4_200_000, put(&kv, "other", "1").await).await;
     server.stop().await.unwrap();
     drop(kv);
     let server = at(start_unix_ms + 3_600_000 + 2_400_000).await;
     let kv = server.handle();
+    wait_until_noted(&kv, start_unix_ms + 6_000_000, put(&kv, "other", "2").await).await;
+    assert_eq!(list(&kv, "k", old.0).await, ["k=old"], "the clock may be wrong");
+    skip(1800).await;
     wait_for("the past to be forgotten", || {
         let range = Range { revision: old, serializable: true, ..Range::new(KeyRange::Key("k".into())) };
         let read = futures::FutureExt::now_or_never(kv.range(range))?;

@@ -320,6 +320,23 @@ fn a_time_finds_its_revision_between_the_notes_of_the_leader() {
 }
 
 #[test]
+fn a_clock_that_is_behind_is_told_from_one_that_was_corrected() {
+    let local = Local::in_memory();
+    // The last five times come from a clock that is ahead.
+    for second in (100..110).chain(9000..9005) {
+        write(&local, "k", "");
+        local.run(Command::RecordTime { unix_ms: second * 1000 }).unwrap();
+    }
+    for (second, is_behind) in [(5, true), (103, true), (115, false), (9001, true), (9005, false)] {
+        assert_eq!(local.machine.is_clock_behind(second * 1000).unwrap(), is_behind, "{second}");
+    }
+    let before = Revision(local.machine.revisions().current);
+    let author = Author { unix_us: 5_000_000, name: Bytes::new() };
+    local.run(Command::TxnBy(of(vec![Op::delete("k")]), author)).unwrap();
+    assert_eq!(local.machine.exact_revision_at(9_004_500_000).unwrap(), Some(before));
+}
+
+#[test]
 fn a_purge_erases_the_old_values_of_one_key_once_it_is_compacted() {
     let scratch = tempfile::tempdir().unwrap();
     let engine = Arc::new(RocksEngine::open(scratch.path()).unwrap());

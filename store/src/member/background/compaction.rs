@@ -1,9 +1,9 @@
 //! Compacts old revisions, and removes compacted revisions from the disk; together this is etcd's auto-compaction and
 //! defragmentation.
 //!
-//! The leader compacts what is older than the window of history. For that it records now and then which revision is the
-//! newest, with the time. To compact means that clients can no longer read a revision; each member then removes it from
-//! its own disk.
+//! The leader compacts what is older than the window of history, by [ages](crate::mvcc::ages) that do not depend on the
+//! time of day. To compact means that clients can no longer read a revision; each member then removes it from its own
+//! disk. The leader also records the time of the newest revision, for reads at a point in time.
 //!
 //! Clients like Kubernetes compact much sooner than the window says. Such revisions stay on the disk until the window
 //! is over, and can be read through [`history`](crate::history), unless the disk becomes full or a client asks to have
@@ -19,8 +19,8 @@ use super::super::{Handle, run_blocking};
 use super::{history_size, ticks};
 use crate::Error;
 use crate::limits::{
-    HISTORY_SAMPLES, NOTE_INTERVAL_MIN, NOTE_INTERVAL_UNBOUNDED, NOTES_PER_WINDOW, REPLAY_MAX,
-    SPACE_CHECK_INTERVAL,
+    CLOCK_BEHIND_MAX, HISTORY_SAMPLES, NOTE_INTERVAL_MIN, NOTE_INTERVAL_UNBOUNDED, NOTES_PER_WINDOW,
+    REPLAY_MAX, SPACE_CHECK_INTERVAL,
 };
 use crate::machine::{GcStep, Machine, command::Command};
 use crate::mvcc::retention::Plan;
@@ -31,42 +31,50 @@ fn window(member: &Handle) -> Option<Duration> {
     (seconds > 0).then(|| Duration::from_secs(seconds))
 }
 
-/// When the window begins, in milliseconds since 1970 UTC.
-fn window_start(member: &Handle, window: Duration) -> u64 {
-    member.unix_ms().saturating_sub(u64::try_from(window.as_millis()).unwrap_or(u64::MAX))
-}
-
 /// How often to look for revisions that are older than the window.
 fn check_interval(window: Duration) -> Duration {
     (window / HISTORY_SAMPLES).max(NOTE_INTERVAL_MIN)
 }
 
-/// As the leader, records the times of revisions, and compacts those that are older than the window.
+/// Measures the ages of revisions. As the leader, records their times, and compacts those that are older than the window.
 pub async fn compact_by_age(member: Handle) -> Result<(), Error> {
     let window = window(&member);
     let record_interval =
         window.map_or(NOTE_INTERVAL_UNBOUNDED, |window| (window / NOTES_PER_WINDOW).max(NOTE_INTERVAL_MIN));
     let mut ticks = ticks(record_interval);
     let mut next_check = Instant::now();
+    let (mut last_tick, mut behind_for) = (Instant::now(), Duration::ZERO);
     loop {
         ticks.tick().await;
+        let elapsed = last_tick.elapsed();
+        last_tick += elapsed;
+        let unix_ms = member.unix_ms();
+        let is_behind = read(&member, move |machine| {
+            machine.gc().advance_ages(elapsed)?;
+            machine.is_clock_behind(unix_ms)
+        })
+        .await?;
         if !member.leadership_now().is_self {
+            behind_for = Duration::ZERO;
             continue;
         }
-        record_time(&member).await?;
+        behind_for = if is_behind { behind_for + elapsed } else { Duration::ZERO };
+        if !is_behind || behind_for >= CLOCK_BEHIND_MAX {
+            // Read again because the check may have waited, but never below the time that was checked.
+            record_time(&member, member.unix_ms().max(unix_ms)).await?;
+        }
         let Some(window) = window.filter(|_| Instant::now() >= next_check) else { continue };
         next_check = Instant::now() + check_interval(window);
-        let start = window_start(&member, window);
-        let before = read(&member, move |machine| machine.last_revision_time(start)).await?;
-        if let Some(before) = before.filter(|noted| noted.revision > member.machine().revisions().compacted) {
-            compact(&member, before.revision).await;
+        let old = read(&member, move |machine| machine.gc().revision_aged(window)).await?;
+        if old > member.machine().revisions().compacted {
+            compact(&member, old).await;
         }
     }
 }
 
 /// Records that the newest revision is the newest at this time, unless the last record has the same revision.
-async fn record_time(member: &Handle) -> Result<(), Error> {
-    let (unix_ms, newest) = (member.unix_ms(), member.revision());
+async fn record_time(member: &Handle, unix_ms: u64) -> Result<(), Error> {
+    let newest = member.revision();
     let last = read(member, move |machine| machine.last_revision_time(unix_ms)).await?;
     if last.is_some_and(|noted| noted.revision == newest.0) {
         return Ok(());
@@ -136,11 +144,7 @@ pub async fn remove_compacted(member: Handle) -> Result<(), Error> {
 /// What of the compacted revisions may be removed from the disk now. Blocks.
 fn plan(member: &Handle, window: Option<Duration>) -> Result<Plan, crate::mvcc::Error> {
     let (machine, space) = (member.machine(), &member.shared.disk_space);
-    let revision_ago = |ago: Duration| {
-        machine
-            .last_revision_time(window_start(member, ago))
-            .map(|noted| noted.map_or(0, |noted| noted.revision))
-    };
+    let revision_ago = |ago: Duration| machine.gc().revision_aged(ago);
     let until = window.filter(|_| !space.is_scarce()).map_or(Ok(i64::MAX), revision_ago)?;
     let mut retention = member.options().history_retention.clone();
     retention.bytes_max = history_size::budget(member);
@@ -150,7 +154,7 @@ fn plan(member: &Handle, window: Option<Duration>) -> Result<Plan, crate::mvcc::
         *revision = revision_ago(Duration::from_secs(*seconds))?;
     }
     let longest = revisions_ago.keys().next_back().copied().unwrap_or(0);
-    let kept_since_ms = window_start(member, Duration::from_secs(longest));
+    let kept_since_ms = member.unix_ms().saturating_sub(longest.saturating_mul(1000));
     Ok(Plan { until, least: machine.gc().requested(), retention, revisions_ago, kept_since_ms })
 }
 
