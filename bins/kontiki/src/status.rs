@@ -10,6 +10,8 @@ use store_ctl::Table;
 
 use crate::location::Location;
 
+const NO_SPACE: &str = "out of space (NOSPACE)";
+
 #[derive(Clone, Copy, ValueEnum)]
 enum Output {
     Table,
@@ -52,6 +54,11 @@ impl Status {
             }
         }
         anyhow::ensure!(status.api.is_some(), "no server is ready: `kontiki doctor` looks for the cause");
+        let any = |state: State| status.servers.iter().any(|server| server.state == state);
+        anyhow::ensure!(
+            any(State::Ready) || !any(State::NoSpace),
+            "writes are refused until disk space is freed"
+        );
         Ok(())
     }
 }
@@ -62,6 +69,7 @@ fn table_of_servers(status: &status::Status) {
     for server in &status.servers {
         let state = match server.state {
             State::Ready => "ready",
+            State::NoSpace => NO_SPACE,
             State::NotReady => "not ready",
             State::PeerPortClosed => "peer port closed",
             State::Untrusted(_) => "not trusted",
@@ -69,7 +77,7 @@ fn table_of_servers(status: &status::Status) {
         };
         // Until the others have elected a new leader, they name the one that is gone.
         let (name, votes, leads) = server.member.as_ref().map_or(("-", "-", "-"), |member| {
-            (member.name.as_str(), yes(member.votes), yes(member.leads && server.state == State::Ready))
+            (member.name.as_str(), yes(member.votes), yes(member.leads && server.state.is_serving()))
         });
         table.row(&[&name, &state, &votes, &leads, &server.address]);
     }
@@ -121,7 +129,7 @@ fn table(status: &local::Status) {
     let mut table = Table::new(&["SERVER", "PID", "STATE", "LEADER", "URL"]);
     for server in &status.servers {
         let leader = if server.leader { "yes" } else { "no" };
-        let state = state(server.pid, server.ready);
+        let state = if server.full { NO_SPACE } else { state(server.pid, server.ready) };
         table.row(&[&server.name, &pid(server.pid), &state, &leader, &server.urls.api]);
     }
     println!("{table}");

@@ -143,6 +143,11 @@ impl Registry {
         *self.core.storage.freshness.readiness.borrow()
     }
 
+    /// Whether the store refuses writes for lack of space. Reads and deletions still work.
+    pub fn is_store_full(&self) -> bool {
+        self.core.storage.encrypted.raw().is_full()
+    }
+
     /// Whether a resource version is from before this registry began to follow the store.
     pub fn is_from_before_start(&self, resource_version: &str) -> bool {
         let first = self.core.storage.first_revision.get().copied().unwrap_or(0);

@@ -30,6 +30,10 @@ use crate::{
 
 /// Longest wait for one answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(6);
+/// Succeeds if a server serves requests, even with a full store: recovery needs a server that starts and answers.
+pub(crate) const SERVING_PATH: &str = "/readyz?exclude=store-space";
+/// Answers 500 if the store of a server refuses writes for lack of space.
+pub(crate) const SPACE_PATH: &str = "/readyz/store-space";
 /// Most Nodes that are listed; more may not fit into one answer.
 pub const NODES_MAX: usize = 500;
 
@@ -86,6 +90,8 @@ pub struct Server {
 pub enum State {
     /// It serves.
     Ready,
+    /// It serves reads, but its store refuses writes for lack of space.
+    NoSpace,
     /// It runs, and says that it cannot serve.
     NotReady,
     /// Its API answers, but its port for the other servers does not.
@@ -94,6 +100,13 @@ pub enum State {
     Untrusted(String),
     /// Nothing answers.
     Unreachable(String),
+}
+
+impl State {
+    /// Whether the server serves requests, or at least reads.
+    pub fn is_serving(&self) -> bool {
+        matches!(self, Self::Ready | Self::NoSpace)
+    }
 }
 
 /// What matters of a Node.
@@ -162,7 +175,7 @@ async fn survey(access: Result<Access, ProbeError>, server_dir: Option<&Path>) -
             let servers = members.servers.into_iter().map(|member| access.member(member, port, is_alone));
             let shared = async {
                 let Some(address) = members.virtual_ip else { return false };
-                access.state(&SocketAddr::new(address, port).to_string()).await == State::Ready
+                access.state(&SocketAddr::new(address, port).to_string()).await.is_serving()
             };
             (status.servers, status.virtual_ip_answers) = tokio::join!(join_all(servers), shared);
             status.virtual_ip = members.virtual_ip;
@@ -185,7 +198,8 @@ async fn survey(access: Result<Access, ProbeError>, server_dir: Option<&Path>) -
 }
 
 fn first_ready(servers: &[Server]) -> Option<String> {
-    servers.iter().find(|server| server.state == State::Ready).map(|server| server.address.clone())
+    let first = |state: State| servers.iter().find(|server| server.state == state);
+    first(State::Ready).or_else(|| first(State::NoSpace)).map(|server| server.address.clone())
 }
 
 fn loopback(port: u16) -> String {
@@ -258,8 +272,13 @@ impl Access {
     }
 
     async fn state(&self, address: &str) -> State {
-        match in_time(address, self.client.ask_bytes(Method::GET, address, "/readyz")).await {
+        let check = |path: &'static str| in_time(address, self.client.ask_bytes(Method::GET, address, path));
+        match check("/readyz").await {
             Ok(_) => State::Ready,
+            Err(Error::Refused { code: 500, .. }) => match check(SPACE_PATH).await {
+                Err(Error::Refused { code: 500, .. }) => State::NoSpace,
+                Ok(_) | Err(_) => State::NotReady,
+            },
             Err(Error::Refused { code: 401 | 403, message, .. }) => State::Untrusted(message),
             Err(Error::Refused { .. } | Error::Decode(_) | Error::NoServer) => State::NotReady,
             Err(Error::Untrusted { why, .. } | Error::Tls(why)) => State::Untrusted(why.to_string()),

@@ -390,6 +390,11 @@ pub trait Kv: Send + Sync + 'static {
         None
     }
 
+    /// Whether puts are known to be refused with [`Error::NoSpace`] now. A remote store always reports `false`.
+    fn is_full(&self) -> bool {
+        false
+    }
+
     /// Watches a range (invariant S3).
     async fn watch(&self, watch: Watch) -> Result<WatchStream, Error>;
 

@@ -56,6 +56,10 @@ impl Kv for Handle {
         Some(self)
     }
 
+    fn is_full(&self) -> bool {
+        self.maintenance().no_space()
+    }
+
     async fn watch(&self, watch: Watch) -> Result<WatchStream, Error> {
         let subscription = self.subscribe(watch).await?;
         if subscription.wants_prev_kv() {

@@ -86,6 +86,7 @@ async fn a_full_disk_is_known_everywhere_until_there_is_space() {
     };
     assert!(refuses(cluster.handle("c")).await);
     assert!(!refuses(cluster.handle("a")).await, "those with space go on");
+    assert!(cluster.handle("c").is_full() && !cluster.handle("a").is_full());
 
     cluster.servers.remove("c").unwrap().stop().await.unwrap();
     let options = Options { free_bytes_min: 0, ..cluster.options["c"].clone() };

@@ -118,6 +118,8 @@ async fn checks(server: &Readiness, endpoint: &str) -> Vec<(&'static str, bool)>
     }
     if endpoint == "readyz" {
         checks.extend([("etcd-readiness", store), ("informer-sync", started)]);
+        // Only readiness fails: a restart frees no space, and requests are still served.
+        checks.push(("store-space", !server.registry.is_store_full()));
         checks.push(("shutdown", !server.closing.is_cancelled()));
         let shared = server.shared_port.as_ref();
         checks.extend(shared.map(|is_open| ("shared-port", is_open.load(Ordering::Relaxed))));

@@ -271,7 +271,8 @@ async fn a_watch_of_the_addresses_of_nodes_hears_of_no_heartbeat() {
 
 #[tokio::test]
 async fn a_call_waits_until_a_starting_server_knows_its_access_rules() {
-    let (_, server, registry, shutdown) = Cluster::bind(Default::default(), Default::default()).await;
+    let (_, server, registry, shutdown) =
+        Cluster::bind(Default::default(), Default::default(), Default::default()).await;
     registry::bootstrap::ensure(&registry).await.unwrap();
     let caller = Caller { user: "system:kube-controller-manager".into(), ..Caller::default() };
     let mut client = ObjectsClient::new(server.local_channel(caller));

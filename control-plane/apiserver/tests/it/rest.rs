@@ -98,6 +98,21 @@ async fn health_checks_are_metrics_too() {
 }
 
 #[tokio::test]
+async fn a_full_store_fails_readiness_while_requests_are_still_served() {
+    let cluster = Cluster::start().await;
+    let mut admin = cluster.admin().await;
+    cluster.kv.report_full(true);
+    for failing in ["/readyz", "/readyz/store-space"] {
+        assert_eq!(admin.get(failing).await.code, 500, "{failing}");
+    }
+    for passing in ["/healthz", "/livez", "/readyz?exclude=store-space", CONFIG_MAPS] {
+        assert_eq!(admin.get(passing).await.code, 200, "{passing}");
+    }
+    cluster.kv.report_full(false);
+    assert_eq!(admin.get("/readyz").await.code, 200);
+}
+
+#[tokio::test]
 async fn who_has_no_credentials_gets_health_only() {
     let cluster = Cluster::start().await;
     let mut nobody = cluster.without_certificate().await;

@@ -38,6 +38,10 @@ fn server_finding(Server { member, address, state }: &Server) -> Option<Finding>
     let is_own = address.starts_with("127.0.0.1:");
     let (problem, remedy) = match state {
         State::Ready => return None,
+        State::NoSpace => (
+            "refuses writes: its store is out of space (alarm NOSPACE)".to_owned(),
+            "df -h   # on that server: free or add disk space, and writes resume; do not delete the store's files".to_owned(),
+        ),
         State::NotReady => (
             "is not ready: it needs a majority of the servers, and a disk that works".to_owned(),
             "kontiki status   # start those that are down; if most are lost for good: kontiki restore --from-survivor"

@@ -136,6 +136,8 @@ pub struct ServerStatus {
     pub urls: Urls,
     /// Whether it answers and is ready.
     pub ready: bool,
+    /// Whether its store refuses writes for lack of space.
+    pub full: bool,
     /// Whether it leads the store.
     pub leader: bool,
 }
@@ -180,6 +182,7 @@ pub async fn status(data_dir: &Path) -> Result<Status, Error> {
             pid,
             urls: Urls { api: server.api_url(), peer: server.peer_url() },
             ready: answer.is_some_and(|answer| answer.ready),
+            full: answer.is_some_and(|answer| answer.full),
             leader: answer.is_some_and(|answer| answer.leader),
         });
     }

@@ -13,6 +13,7 @@ use super::{
     plan::{Cluster, Server},
     state::Layout,
 };
+use crate::status::{SERVING_PATH, SPACE_PATH};
 
 /// Longest a server may take to answer a question about itself.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -24,6 +25,8 @@ const LISTED_NODE_TIMEOUT: Duration = Duration::from_millis(5);
 pub struct Answer {
     /// Whether it serves.
     pub ready: bool,
+    /// Whether its store refuses writes for lack of space.
+    pub full: bool,
     /// Whether it leads the store.
     pub leader: bool,
 }
@@ -51,10 +54,12 @@ impl Probe {
 
     /// What a server says of itself; `None` when it does not answer.
     pub async fn server(&self, server: &Server) -> Option<Answer> {
-        let asked = tokio::time::timeout(ANSWER_TIMEOUT, self.http.get(server.api_port, "/readyz"));
+        let asked = tokio::time::timeout(ANSWER_TIMEOUT, self.http.get(server.api_port, SERVING_PATH));
         let ready = asked.await.ok()?.ok()? == 200;
+        let space = tokio::time::timeout(ANSWER_TIMEOUT, self.http.get(server.api_port, SPACE_PATH));
+        let full = ready && matches!(space.await, Ok(Ok(500)));
         let leads = tokio::time::timeout(ANSWER_TIMEOUT, self.leads(server));
-        Some(Answer { ready, leader: leads.await.is_ok_and(|leads| leads.unwrap_or(false)) })
+        Some(Answer { ready, full, leader: leads.await.is_ok_and(|leads| leads.unwrap_or(false)) })
     }
 
     /// Whether the server's store member leads, by the etcd API.

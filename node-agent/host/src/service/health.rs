@@ -85,7 +85,7 @@ async fn server(config: &Config) -> Result<(), ProbeError> {
     let pki = Pki::load(&config.data_dir(Role::Server).join("pki"))?;
     let tls = pki.client_tls("kontiki-run", &["system:monitoring"])?;
     let client = Client::new(&tls)?;
-    match client.get(config.api_port(), "/readyz").await? {
+    match client.get(config.api_port(), crate::status::SERVING_PATH).await? {
         200 => Ok(()),
         code => Err(ProbeError::Readyz(code)),
     }

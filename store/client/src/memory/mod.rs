@@ -9,6 +9,7 @@ mod state;
 mod watch;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -35,6 +36,7 @@ struct Shared {
     state: Mutex<State>,
     /// A lease was granted: the next deadline may be nearer.
     leases_changed: Notify,
+    is_full: AtomicBool,
 }
 
 impl MemoryKv {
@@ -46,6 +48,11 @@ impl MemoryKv {
     /// The newest revision.
     pub fn revision(&self) -> Revision {
         Revision(self.shared.state.lock().revision)
+    }
+
+    /// Sets what [`Kv::is_full`] reports. Writes are not affected.
+    pub fn report_full(&self, is_full: bool) {
+        self.shared.is_full.store(is_full, Ordering::Relaxed);
     }
 
     /// Starts the one task that ends leases; it stops when the last clone is dropped.
@@ -90,6 +97,10 @@ impl Kv for MemoryKv {
 
     fn past(&self) -> Option<&dyn Past> {
         Some(self)
+    }
+
+    fn is_full(&self) -> bool {
+        self.shared.is_full.load(Ordering::Relaxed)
     }
 
     async fn watch(&self, watch: Watch) -> Result<WatchStream, Error> {

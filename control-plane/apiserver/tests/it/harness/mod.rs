@@ -27,6 +27,7 @@ pub struct Cluster {
     pub authority: pki::Authority,
     pub address: SocketAddr,
     pub handle: Handle,
+    pub kv: MemoryKv,
     /// Stops the server when it is dropped.
     pub stop: DropGuard,
     /// Ends when the server has stopped.
@@ -43,19 +44,21 @@ impl Cluster {
 
     /// With some options of its own; certificates and tokens are those of all clusters here.
     pub async fn start_with(options: Options, encryption: Encryption) -> Self {
-        let (authority, server, registry, shutdown) = Self::bind(options, encryption).await;
+        let kv = MemoryKv::new();
+        let (authority, server, registry, shutdown) = Self::bind(options, encryption, kv.clone()).await;
         let (address, handle) = (server.local_addr(), server.handle());
         let served = server.run(shutdown.clone());
         let served = tokio::spawn(async move { served.await.unwrap() });
         tokio::time::timeout(DEADLINE, handle.ready()).await.expect("ready in time").unwrap();
         registry::bootstrap::ensure(&registry).await.unwrap();
-        Self { authority, address, handle, stop: shutdown.drop_guard(), served }
+        Self { authority, address, handle, kv, stop: shutdown.drop_guard(), served }
     }
 
     /// A server that does not run yet, and what stops its registry.
     pub async fn bind(
         mut options: Options,
         encryption: Encryption,
+        kv: MemoryKv,
     ) -> (pki::Authority, Server, Registry, CancellationToken) {
         let authority = pki::Authority::create("test").unwrap();
         let server = authority
@@ -74,7 +77,7 @@ impl Cluster {
         options.tokens =
             vec![StaticToken { token: ANN.into(), user: "ann".into(), groups: vec!["dev".into()] }];
         let shutdown = CancellationToken::new();
-        let kv = Arc::new(MemoryKv::new());
+        let kv = Arc::new(kv);
         let registry =
             Registry::start_encrypted(kv, registry::Options::default(), encryption, shutdown.clone())
                 .await
