@@ -160,6 +160,8 @@ pub struct Options {
     /// Under cgroup v2, whether the OOM killer ends one process of a container instead of all.
     #[serde(rename = "singleProcessOOMKill")]
     pub single_process_oom_kill: bool,
+    /// Seconds that the data of a deleted local volume stays in the trash; a day by default. At most an hour under `DiskPressure`.
+    pub local_volume_trash_s: u64,
     /// Whether containers may use swap.
     pub memory_swap: node_agent::MemorySwap,
     /// A `CredentialProviderConfig` file, which names the image credential providers.
@@ -232,6 +234,7 @@ impl Default for Options {
             system_reserved: BTreeMap::new(),
             kube_reserved: BTreeMap::new(),
             single_process_oom_kill: false,
+            local_volume_trash_s: node_agent::limits::TRASH_SECONDS,
             memory_swap: node_agent::MemorySwap::default(),
             image_credential_provider_config: None,
             image_credential_provider_bin_dir: None,
@@ -432,6 +435,7 @@ impl Options {
             reserved_system_cpus: self.reserved_system_cpus.clone(),
             system_reserved: self.system_reserved.clone(),
             single_process_oom_kill: self.single_process_oom_kill,
+            local_volume_trash_seconds: self.local_volume_trash_s,
             memory_swap: self.memory_swap,
             image_credential_provider_config: self.image_credential_provider_config.clone(),
             image_credential_provider_bin_dir: self.image_credential_provider_bin_dir.clone(),

@@ -64,13 +64,8 @@ pub trait Host: Send + Sync + 'static {
     async fn take_volumes_away(&self, shared: &Arc<Shared>, uid: &str) -> Result<(), volume::Error>;
     /// The volumes that must stay attached; `None` if that cannot be told now.
     async fn volumes_in_use(&self, shared: &Shared) -> Option<Vec<String>>;
-    /// Lets local persistent volumes hold so many bytes, and removes others. Answers which have grown and which are gone.
-    async fn update_local_volumes(
-        &self,
-        shared: &Shared,
-        grown: Vec<(String, u64)>,
-        removed: Vec<String>,
-    ) -> (Vec<String>, Vec<String>);
+    /// The files of local persistent volumes, if the machine has any.
+    fn local_volumes(&self, options: &Options) -> Option<volume::local::Directory>;
 
     /// The user namespace of a pod that asks for one.
     fn user_namespace(&self, options: &Options, pod: &Pod) -> io::Result<Option<v1::UserNamespace>>;
@@ -168,13 +163,8 @@ impl Host for Local {
         shared.csi.in_use().await
     }
 
-    async fn update_local_volumes(
-        &self,
-        shared: &Shared,
-        grown: Vec<(String, u64)>,
-        removed: Vec<String>,
-    ) -> (Vec<String>, Vec<String>) {
-        gc::volumes::update(shared, grown, removed).await
+    fn local_volumes(&self, options: &Options) -> Option<volume::local::Directory> {
+        Some(volume::local::Directory::new(&options.root_dir))
     }
 
     fn user_namespace(&self, options: &Options, pod: &Pod) -> io::Result<Option<v1::UserNamespace>> {

@@ -193,6 +193,12 @@ pub const LOG_CHUNKS_MAX: usize = 16;
 
 /// How often the agent asks which volumes of the node are no more.
 pub const VOLUME_GC: Duration = Duration::from_secs(30);
+/// Default time that a deleted local volume stays in the trash: long enough to notice a mistake on the next day.
+pub const TRASH_SECONDS: u64 = 24 * 3600;
+/// The time in the trash while the node has `DiskPressure`. Not zero, or any pod could erase the trash by filling the disk.
+pub const TRASH_UNDER_PRESSURE: Duration = Duration::from_secs(3600);
+/// Longest time between checks of the trash. Each costs two reads and one synced write per deleted volume.
+pub const TRASH_STEP_MAX: Duration = Duration::from_secs(300);
 
 /// How often unused images are looked for.
 pub const IMAGE_GC: Duration = Duration::from_secs(5 * 60);

@@ -81,6 +81,8 @@ pub struct Options {
     /// Under cgroup v2, whether a container that is out of memory loses one process and not all. As the kubelet's `singleProcessOOMKill`.
     #[serde(rename = "singleProcessOOMKill")]
     pub single_process_oom_kill: bool,
+    /// Seconds that the data of a deleted local volume stays in the trash; a day by default. At most an hour under `DiskPressure`.
+    pub local_volume_trash_seconds: u64,
     /// Whether containers may use swap.
     pub memory_swap: MemorySwap,
     /// File of kind `CredentialProviderConfig`: plugins that get credentials for registries.
@@ -172,6 +174,7 @@ impl Default for Options {
             kube_reserved: BTreeMap::new(),
             pod_pids_limit: None,
             single_process_oom_kill: false,
+            local_volume_trash_seconds: limits::TRASH_SECONDS,
             memory_swap: MemorySwap::default(),
             image_credential_provider_config: None,
             image_credential_provider_bin_dir: None,

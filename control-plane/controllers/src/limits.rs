@@ -83,7 +83,7 @@ pub const DEPENDENTS_LIST_PAUSE: Duration = Duration::from_secs(60);
 pub const CIRCLE_OBJECTS: usize = 1_000;
 /// Parts a cluster CIDR may be divided into: bounds the allocation bitmap.
 pub const NODE_CIDRS_MAX: u128 = 1 << 16;
-/// Volumes whose data one node is told to remove at the same time. Each is an annotation of less than 100 bytes, of 256 KiB in all.
+/// Volumes whose data one node is told to remove at the same time. Each is an annotation of about 100 bytes, of 256 KiB in all.
 pub const REMOVED_VOLUMES: usize = 1_000;
 /// Volumes that one node is told to make larger at the same time, for the same reason.
 pub const GROWN_VOLUMES: usize = 500;

@@ -105,13 +105,8 @@ impl Host for Machine {
         Some(Vec::new())
     }
 
-    async fn update_local_volumes(
-        &self,
-        _: &Shared,
-        grown: Vec<(String, u64)>,
-        removed: Vec<String>,
-    ) -> (Vec<String>, Vec<String>) {
-        (grown.into_iter().map(|(name, _)| name).collect(), removed)
+    fn local_volumes(&self, _: &Options) -> Option<volume::local::Directory> {
+        None
     }
 
     fn user_namespace(&self, _: &Options, _: &Pod) -> io::Result<Option<v1::UserNamespace>> {

@@ -16,6 +16,8 @@ use nix::{
 };
 use rustix::fs::{CWD, Mode, OFlags, openat};
 
+/// The directory, beside the limited ones, to which deleted volumes move. They keep their projects there.
+pub(crate) const TRASH: &str = ".trash";
 /// Numbers below are left to others: kubelets begin at 2^20, people at 1.
 const PROJECTS: std::ops::Range<u32> = 0x4b00_0000..0x4c00_0000;
 /// What is made in the directory belongs to its project.
@@ -56,7 +58,9 @@ pub fn limit(directory: &Path, bytes: u64) -> io::Result<bool> {
             return Ok(false);
         }
         let mut taken = BTreeSet::new();
-        for sibling in directory.parent().map(fs::read_dir).transpose()?.into_iter().flatten() {
+        let trashed = fs::read_dir(directory.with_file_name(TRASH)).into_iter().flatten();
+        for sibling in directory.parent().map(fs::read_dir).transpose()?.into_iter().flatten().chain(trashed)
+        {
             if let Ok(sibling) = open(&sibling?.path()) {
                 taken.extend(self::attributes(&sibling)?.map(|attributes| attributes.project));
             }

@@ -2,7 +2,7 @@
 
 use std::{io, path::PathBuf};
 
-use super::{certificate, csi, token};
+use super::{certificate, csi, local, token};
 use crate::{budget, env};
 
 /// A volume that could not be set up. Upstream's message has a space before the colon.
@@ -79,6 +79,8 @@ pub enum Error {
     Certificate(certificate::Error),
     #[error(transparent)]
     Csi(#[from] csi::Error),
+    #[error(transparent)]
+    Local(#[from] Box<local::Error>),
     #[error(transparent)]
     Task(#[from] tokio::task::JoinError),
 }

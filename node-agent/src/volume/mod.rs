@@ -10,6 +10,7 @@ pub mod csi;
 mod error;
 mod fill;
 pub mod host;
+pub mod local;
 pub mod mounts;
 pub mod payload;
 pub mod persistent;

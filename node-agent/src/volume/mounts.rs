@@ -34,6 +34,8 @@ pub type Images = BTreeMap<String, v1::ImageSpec>;
 pub enum Error {
     #[error("volume {0:?} does not exist")]
     NoVolume(String),
+    #[error("the data of volume {0:?} is missing")]
+    DataMissing(String),
     #[error("device of volume {0:?}")]
     Device(String, #[source] io::Error),
     #[error("missing value for {0:?}")]
@@ -101,6 +103,10 @@ fn one(
     // Only what the agent keeps may get a pod's SELinux label: other files of the host have theirs for a reason.
     let is_managed = pod_dir.ancestors().nth(2).is_some_and(|agent| root.starts_with(agent));
     let selinux_relabel = is_managed && volume.host_path.is_none();
+    // The runtime would create an empty directory for a container that restarts.
+    if is_managed && !root.exists() && super::path(pod_dir, volume).is_symlink() {
+        return Err(Error::DataMissing(mount.name.clone()));
+    }
     let sub = sub_path(variables, mount)?;
     let host = match sub.as_deref() {
         Some(sub) => pinned(kernel, &root, sub, place)?,

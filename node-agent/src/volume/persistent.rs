@@ -19,7 +19,7 @@ use k8s_openapi::api::core::v1::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{ClaimError, Error, Failure, Work, csi, host, make_dir};
+use super::{ClaimError, Error, Failure, Work, csi, host, local, make_dir};
 use crate::{limits, shared::Shared, spec, sys::Kernel};
 
 /// The directory, below a pod's volumes, of those that are claims.
@@ -39,7 +39,7 @@ pub enum Source {
     Directory {
         /// Where.
         path: PathBuf,
-        /// What it may hold, if it is one of ours, which are made when they are first used.
+        /// What it may hold, if it is one of the [agent's own](super::local).
         size_bytes: Option<u64>,
     },
     /// A directory of the host, or a block device whose file system is to be mounted. Only the host knows which of the two.
@@ -102,10 +102,12 @@ pub async fn works(
     }
     let places: Vec<(String, PathBuf)> =
         claims.iter().map(|volume| (volume.name.clone(), super::path(pod_dir, volume))).collect();
-    let kernel = Arc::clone(&shared.kernel);
+    let (kernel, ours) = (Arc::clone(&shared.kernel), shared.options.volumes_dir());
     // A server that is gone makes even this wait.
     let look = move || {
-        let settled = places.into_iter().filter(|(_, at)| is_settled(&*kernel, at));
+        // The disk of the local volumes may not have been mounted after a reboot.
+        let is_lost = |at: &Path| fs::read_link(at).is_ok_and(|to| to.starts_with(&ours) && !to.exists());
+        let settled = places.into_iter().filter(|(_, at)| is_settled(&*kernel, at) && !is_lost(at));
         settled.map(|(name, _)| name).collect::<BTreeSet<_>>()
     };
     let settled = tokio::task::spawn_blocking(look).await.unwrap_or_default();
@@ -130,11 +132,24 @@ async fn provide(
     }
     let claim = volumes::claim_of(pod, volume).unwrap_or_default();
     let found = tokio::time::timeout(limits::REFERENCE_TIMEOUT, find(shared, pod, volume, &claim)).await;
-    let found = found.map_err(|_| Error::ClaimTimeout(claim))??;
-    match csi::volume::Volume::of_persistent(&found, super::is_read_only(volume)) {
-        Some(of_driver) => of_csi(shared, pod, &of_driver, cancel).await,
-        None => source(&found, &shared.options.volumes_dir()),
+    let found = found.map_err(|_| Error::ClaimTimeout(claim.clone()))??;
+    if let Some(of_driver) = csi::volume::Volume::of_persistent(&found, super::is_read_only(volume)) {
+        return of_csi(shared, pod, &of_driver, cancel).await;
     }
+    let source = source(&found, &shared.options.volumes_dir())?;
+    if matches!(source, Source::Directory { .. }) {
+        let directory = local::Directory::new(&shared.options.root_dir);
+        let open = Box::pin(local::open(
+            &shared.client,
+            directory,
+            &shared.options.node_name,
+            &found,
+            volume.ephemeral.is_some(),
+        ));
+        let opened = tokio::time::timeout(limits::REFERENCE_TIMEOUT, open).await;
+        opened.map_err(|_| Error::ClaimTimeout(claim))?.map_err(Box::new)?;
+    }
+    Ok(source)
 }
 
 async fn of_csi(
@@ -247,15 +262,12 @@ pub fn set_up(
         }
         Source::Directory { path, size_bytes } => {
             let failed = |e| Error::File(path.to_owned(), e);
-            if let Some(size_bytes) = size_bytes {
-                // Whoever the pod runs as may write there, but nobody else of this machine may come near.
-                path.parent().map_or(Ok(()), |all| make_dir(all, 0o700)).map_err(failed)?;
-                make_dir(path, 0o777).map_err(failed)?;
-                kernel.limit(path, *size_bytes).map_err(failed)?;
-            }
             let found = fs::metadata(path).map_err(|_| Error::PathMissing(path.clone()))?;
             if !found.is_dir() {
                 return Err(Error::NotADirectory(path.clone()));
+            }
+            if let Some(size_bytes) = size_bytes {
+                kernel.limit(path, *size_bytes).map_err(failed)?;
             }
             give(kernel, path, ownership).map_err(failed)?;
             path
@@ -368,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn our_directories_are_made_and_others_must_be_there() {
+    fn directories_are_limited_and_linked_but_never_created() {
         let dir = tempfile::tempdir().unwrap();
         let kernel = Fake::default();
         let put = |name: &str, size_bytes| {
@@ -378,6 +390,8 @@ mod tests {
                 .map(|()| fs::read_link(&at).unwrap())
                 .map_err(|e| e.to_string())
         };
+        assert!(put("new", Some(5)).unwrap_err().contains("does not exist"));
+        fs::create_dir(dir.path().join("new")).unwrap();
         assert_eq!(put("new", Some(5)), Ok(dir.path().join("new")));
         assert_eq!(put("new", Some(5)), Ok(dir.path().join("new")));
         assert_eq!(kernel.limits.lock().get(&dir.path().join("new")), Some(&5));

@@ -292,17 +292,32 @@ fn claim(registry: &Registry, name: &str, what: &Attributes) -> Decision {
     if found { allow() } else { refuse(no_relationship(name)) }
 }
 
+/// A node reads the volumes of its pods. It also reads and marks its own local volumes (NodeRestriction limits the patch), and may learn
+/// that a volume does not exist, which it verifies before it erases data.
 fn volume(registry: &Registry, name: &str, what: &Attributes) -> Decision {
-    if what.verb != "get" || what.name.is_empty() {
+    let is_get = what.verb == "get";
+    let is_served = is_get || what.verb == "patch" && what.subresource.is_empty();
+    if !is_served || what.name.is_empty() {
         return refuse("can only get individual resources of this type");
     }
-    let claim = bound::find(registry, "persistentvolumes", "", &what.name).and_then(|volume| {
-        let volume: Value = serde_json::from_slice(&volume.json.bytes()).ok()?;
-        let text = |path: &str| volume.pointer(path).and_then(Value::as_str).map(str::to_owned);
-        Some((text("/spec/claimRef/namespace")?, text("/spec/claimRef/name")?))
-    });
-    let found = claim.is_some_and(|(namespace, claim)| {
-        any_pod(registry, name, &namespace, "", |pod| names(pod, "persistentvolumeclaims", &claim))
+    let Some(volumes) = registry.cached(&GroupVersionResource::new("", "v1", "persistentvolumes")) else {
+        return refuse(no_relationship(name));
+    };
+    let found = volumes.get("", &what.name).map_or(is_get && what.moment.is_none(), |volume| {
+        let volume: Value = serde_json::from_slice(&volume.json.bytes()).unwrap_or_default();
+        let is_local = volume["spec"]["local"].is_object();
+        let selector =
+            &volume["spec"]["nodeAffinity"]["required"]["nodeSelectorTerms"][0]["matchExpressions"][0];
+        let is_own = *selector
+            == serde_json::json!({"key": "kubernetes.io/hostname", "operator": "In", "values": [name]});
+        let (namespace, claim) =
+            (text(&volume, "/spec/claimRef/namespace"), text(&volume, "/spec/claimRef/name"));
+        let is_used = || {
+            !namespace.is_empty()
+                && !claim.is_empty()
+                && any_pod(registry, name, namespace, "", |pod| names(pod, "persistentvolumeclaims", claim))
+        };
+        if is_local { is_own || is_used() } else { is_get && is_used() }
     });
     if found { allow() } else { refuse(no_relationship(name)) }
 }

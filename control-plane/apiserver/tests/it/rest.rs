@@ -325,6 +325,26 @@ async fn a_node_reaches_only_what_its_pods_refer_to() {
     assert_eq!(n1.get(&secret("other")).await.code, 200);
     assert_eq!(n2.get(&secret("other")).await.code, 403);
 
+    // A node verifies and marks its own local volumes, and changes nothing else.
+    let (local, disk) = ("/api/v1/persistentvolumes/local", "/api/v1/persistentvolumes/disk");
+    assert_eq!(n1.get(local).await.code, 404);
+    let on_n1 = json!({"key": "kubernetes.io/hostname", "operator": "In", "values": ["n1"]});
+    let volume = json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "local"}, "spec": {
+        "capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"], "local": {"path": "/v"},
+        "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [on_n1]}]}}}});
+    assert_eq!(admin.post("/api/v1/persistentvolumes", &volume).await.code, 201);
+    assert_eq!([n1.get(local).await.code, n2.get(local).await.code], [200, 403]);
+    let mark = |value: Option<&str>| json!({"metadata": {"annotations": {client::local_volumes::CREATED_ON: value}}});
+    for (path, patch, code) in [
+        (local, mark(Some("n1")), 200),
+        (local, mark(None), 403),
+        (local, json!({"spec": {"persistentVolumeReclaimPolicy": "Delete"}}), 403),
+        (disk, mark(Some("n1")), 403),
+    ] {
+        assert_eq!(n1.merge(path, patch.to_string()).await.code, code, "{path} {patch}");
+    }
+    assert_eq!(n2.merge(local, mark(Some("n2")).to_string()).await.code, 403);
+
     // A role opens other kinds to nodes, and nothing of what is decided by the node's name.
     let rbac = "rbac.authorization.k8s.io";
     let role = json!({"apiVersion": format!("{rbac}/v1"), "kind": "ClusterRole", "metadata": {"name": "wide"},

@@ -3,11 +3,12 @@
 use client::{
     Error, clock,
     driver::After,
-    local_volumes, refs,
+    local_volumes::{self, REMOVED},
+    refs,
     typed::Deletion,
     volumes::{self, SELECTED_NODE, annotation},
 };
-use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::core::v1::{Namespace, PersistentVolume, PersistentVolumeClaim};
 use serde_json::json;
 
 use super::{
@@ -57,8 +58,20 @@ impl Controller {
         let Some(volume) = found.filter(|found| refs::uid(found) == refs::uid(known)) else {
             return Ok(After::Change);
         };
+        let name = refs::name(&volume);
+        let node = self.nodes.list().into_iter().find(|node| is_on(&volume, node));
         match plan::retire(&volume) {
             Retire::Nothing => return Ok(After::Change),
+            Retire::Adopt => {
+                // A node that is down still has the order from the earlier deletion.
+                if let Some(node) = node {
+                    if_found(
+                        local_volumes::annotate(&self.client, refs::name(&*node), REMOVED, name, None).await,
+                    )?;
+                }
+                client::finalizer::add(&self.client, &volume, FINALIZER).await?;
+                return Ok(After::Change);
+            }
             Retire::Remove if !refs::is_terminating(&volume) => {
                 if let Some(after) = self.reprieve(&volume).await? {
                     return Ok(after);
@@ -73,14 +86,16 @@ impl Controller {
             }
             Retire::Remove => {
                 // Of a node that is gone there is nobody who could remove the data.
-                let node = self.nodes.list().into_iter().find(|node| is_on(&volume, node));
                 if let Some(node) = node {
                     if local_volumes::removed(&node).count() >= limits::REMOVED_VOLUMES {
                         return Ok(After::Delay(limits::REMOVED_VOLUMES_RECHECK));
                     }
-                    let key = format!("{}{}", local_volumes::REMOVED, refs::name(&volume));
-                    let patch = json!({"metadata": {"annotations": {key: ""}}});
-                    if_found(self.client.merge::<Node>("", refs::name(&*node), &patch).await)?;
+                    let claim = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
+                    let uid = claim.and_then(|claim| claim.uid.as_deref()).unwrap_or("");
+                    if_found(
+                        local_volumes::annotate(&self.client, refs::name(&*node), REMOVED, name, Some(uid))
+                            .await,
+                    )?;
                 }
             }
             Retire::Forget => {}
@@ -170,5 +185,13 @@ mod tests {
         client.merge::<PersistentVolume>("", "v", &policy("Delete")).await.unwrap();
         assert_eq!(look().await, (Some(true), 0));
         assert_eq!(look().await, (None, 1));
+
+        let mut undeleted = known.clone();
+        (undeleted.metadata.uid, undeleted.metadata.resource_version) = (None, None);
+        undeleted.metadata.finalizers = None;
+        controller.retire(&client.create(&undeleted).await.unwrap()).await.unwrap();
+        assert_eq!(look().await, (Some(false), 0), "an undelete withdraws the order");
+        let adopted: PersistentVolume = client.get("", "v").await.unwrap();
+        assert_eq!(adopted.metadata.finalizers.unwrap(), [FINALIZER]);
     }
 }

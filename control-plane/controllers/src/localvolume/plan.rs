@@ -100,6 +100,8 @@ pub(super) fn provision(
 pub(super) enum Retire {
     /// It stays.
     Nothing,
+    /// It was undeleted or recovered, and lacks the finalizer.
+    Adopt,
     /// Somebody deletes it and wants its data to stay.
     Forget,
     /// It goes, with its data.
@@ -107,13 +109,15 @@ pub(super) enum Retire {
 }
 
 pub(super) fn retire(volume: &PersistentVolume) -> Retire {
-    let is_ours = annotation(&volume.metadata, PROVISIONED_BY) == Some(PROVISIONER)
-        && volume.metadata.finalizers.iter().flatten().any(|finalizer| finalizer == FINALIZER);
+    let is_ours = annotation(&volume.metadata, PROVISIONED_BY) == Some(PROVISIONER);
+    let has_finalizer = volume.metadata.finalizers.iter().flatten().any(|finalizer| finalizer == FINALIZER);
     let phase = volume.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or("");
     let policy = volume.spec.as_ref().and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref());
     let (deletes, is_ending) = (policy == Some("Delete"), refs::is_terminating(volume));
     match phase {
         _ if !is_ours => Retire::Nothing,
+        _ if !has_finalizer && is_ending => Retire::Nothing,
+        _ if !has_finalizer => Retire::Adopt,
         "Released" | "Failed" if deletes => Retire::Remove,
         "Bound" => Retire::Nothing,
         _ if is_ending && deletes => Retire::Remove,

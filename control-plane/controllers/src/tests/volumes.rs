@@ -95,14 +95,15 @@ async fn a_claim_gets_a_directory_and_its_data_goes_with_it() {
         .await;
     cluster.select_node("data").await;
     let volume = cluster.bound_volume("data").await;
-    let name = format!("pvc-{}", claim.metadata.uid.unwrap());
+    let uid = claim.metadata.uid.unwrap();
+    let name = format!("pvc-{uid}");
     assert_eq!(volume.metadata.name.as_ref(), Some(&name));
     assert_eq!(volume.spec.unwrap().local.unwrap().path, format!("/data/volumes/{name}"));
 
     cluster.client.delete::<PersistentVolumeClaim>("ns", "data", &Deletion::default()).await.unwrap();
     cluster.gone::<PersistentVolume>("", &name).await;
     let node = cluster.client.get::<Node>("", "n1").await.unwrap();
-    assert_eq!(client::local_volumes::removed(&node).collect::<Vec<_>>(), [name]);
+    assert_eq!(client::local_volumes::removed(&node).collect::<Vec<_>>(), [(name.as_str(), uid.as_str())]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -2,7 +2,7 @@
 //!
 //! A volume that was about to be erased in the restored data may have been put back into use since, and no backup has its content.
 //! So, before a restored server serves its first request, such volumes get the reclaim policy `Retain`, and Nodes lose their orders to
-//! erase. A new grace period would not be enough: `DiskPressure` ends it, and it can expire while the operator is still recovering.
+//! erase. The nodes' trash does not replace this: CSI volumes have none, and it cannot know that a policy was changed after the backup.
 
 use std::{collections::BTreeSet, fs, path::Path, time::Duration};
 

@@ -22,6 +22,8 @@ use crate::{
 };
 
 const LEASES: &str = "kube-node-lease";
+/// The annotation by which a node records that it has created the directory of a local volume.
+const DATA_CREATED_ON: &str = "kontiki.io/data-created-on";
 
 /// Labels of Kubernetes' own that a node reports about itself.
 const OWN_LABELS: &[&str] = &[
@@ -52,6 +54,7 @@ pub(super) fn check(request: &Request<'_>, new: Option<&Value>) -> Result<(), St
         ("", "pods") => pod(request, node, new),
         ("", "nodes") => own_node(request, node, new),
         ("", "persistentvolumeclaims") => claim(request, node, new),
+        ("", "persistentvolumes") => volume(request, node, new),
         ("coordination.k8s.io", "leases") => lease(request, node, new),
         ("storage.k8s.io", "csinodes") => of_same_name(
             request,
@@ -365,6 +368,21 @@ fn claim(request: &Request<'_>, node: &str, new: Option<&Value>) -> Option<Strin
             "node {node:?} is not allowed to update fields other than status.quantity and status.conditions"
         )
     })
+}
+
+fn volume(request: &Request<'_>, node: &str, new: Option<&Value>) -> Option<String> {
+    let rest = |volume: &Value| {
+        let mut volume = volume.clone();
+        volume["metadata"]["resourceVersion"] = Value::Null;
+        volume["metadata"]["managedFields"] = Value::Null;
+        volume["metadata"]["annotations"][DATA_CREATED_ON] = Value::Null;
+        volume
+    };
+    let only_marks = request
+        .old_object()
+        .zip(new)
+        .is_some_and(|(old, new)| meta::annotation(new, DATA_CREATED_ON).is_some() && rest(old) == rest(new));
+    (!only_marks).then(|| format!("node {node:?} may only set the annotation {DATA_CREATED_ON}"))
 }
 
 fn lease(request: &Request<'_>, node: &str, new: Option<&Value>) -> Option<String> {

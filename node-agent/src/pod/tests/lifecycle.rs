@@ -342,6 +342,11 @@ async fn a_changed_config_map_shows_in_its_files() {
 #[tokio::test(start_paused = true)]
 async fn data_of_a_claim_outlives_its_pod() {
     let mut node = Node::start().await;
+    // A volume records its cluster and its machine.
+    let system = serde_json::from_value(json!({"metadata": {"name": "kube-system"}})).unwrap();
+    node.client.create::<k8s_openapi::api::core::v1::Namespace>(&system).await.unwrap();
+    let machine = serde_json::from_value(json!({"metadata": {"name": "n1"}})).unwrap();
+    node.client.create::<k8s_openapi::api::core::v1::Node>(&machine).await.unwrap();
     let data = node.dir.path().join("volumes/pvc-1");
     let spec = json!({
         "containers": [{"name": "web", "image": "web:1",

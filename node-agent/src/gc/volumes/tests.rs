@@ -1,0 +1,223 @@
+//! The life cycle of a local volume, with real files and a fake API.
+
+use std::{fs, os::unix::fs::symlink, path::PathBuf};
+
+use client::{fake, local_volumes::CREATED_ON, typed::Deletion};
+use k8s_openapi::api::core::v1::Namespace;
+use serde_json::{Value, from_value, json};
+
+use super::*;
+use crate::{sys::kernel::Fake, volume::local};
+
+const STEP: Duration = Duration::from_secs(60);
+/// The number of sweeps that a volume survives in the trash.
+const PERIOD: u32 = 3;
+
+/// A node with the volume `v`, to which the claim with the UID `first` has written a row.
+struct Fixture {
+    root: tempfile::TempDir,
+    client: Client,
+    directory: Directory,
+    kernel: Arc<Fake>,
+    is_ephemeral: bool,
+}
+
+impl Fixture {
+    async fn new() -> Self {
+        let (root, client) = (tempfile::tempdir().unwrap(), Client::new(Arc::new(fake::Objects::new())));
+        client.create::<Node>(&from_value(json!({"metadata": {"name": "n"}})).unwrap()).await.unwrap();
+        client
+            .create::<Namespace>(&from_value(json!({"metadata": {"name": "kube-system"}})).unwrap())
+            .await
+            .unwrap();
+        let node = Self {
+            directory: Directory::new(root.path()),
+            root,
+            client,
+            kernel: Arc::default(),
+            is_ephemeral: false,
+        };
+        node.create("first", json!({})).await;
+        node.mount().await.unwrap();
+        fs::write(node.path("volumes/v/row"), "precious").unwrap();
+        node
+    }
+
+    fn path(&self, relative: &str) -> PathBuf {
+        self.root.path().join(relative)
+    }
+
+    /// A new one for every pass, as if the agent had restarted.
+    fn collector(&self) -> Collector {
+        let (client, directory) = (self.client.clone(), Some(self.directory.clone()));
+        Collector { client, directory, kernel: self.kernel.clone(), node: "n".into() }
+    }
+
+    async fn create(&self, claim_uid: &str, annotations: Value) {
+        let volume = json!({"metadata": {"name": "v", "annotations": annotations},
+            "spec": {"claimRef": {"namespace": "ns", "name": "data", "uid": claim_uid}}});
+        self.client.create::<PersistentVolume>(&from_value(volume).unwrap()).await.unwrap();
+    }
+
+    async fn undelete(&self, claim_uid: &str) {
+        self.create(claim_uid, json!({CREATED_ON: "n"})).await;
+    }
+
+    async fn annotate(&self, annotations: Value) {
+        let patch = json!({"metadata": {"annotations": annotations}});
+        self.client.merge::<PersistentVolume>("", "v", &patch).await.unwrap();
+    }
+
+    async fn mount(&self) -> Result<(), Error> {
+        let volume: PersistentVolume = self.client.get("", "v").await.unwrap();
+        Box::pin(local::open(&self.client, self.directory.clone(), "n", &volume, self.is_ephemeral)).await
+    }
+
+    async fn order(&self, prefix: &str, name: &str, value: &str) {
+        local_volumes::annotate(&self.client, "n", prefix, name, Some(value)).await.unwrap();
+        Box::pin(self.collector().execute_orders()).await.unwrap();
+    }
+
+    async fn delete(&self, claim_uid: &str) {
+        self.client.delete::<PersistentVolume>("", "v", &Deletion::default()).await.unwrap();
+        self.order(REMOVED, "v", claim_uid).await;
+    }
+
+    async fn sweep(&self, times: u32) {
+        for _ in 0..times {
+            self.collector().sweep(STEP, STEP * PERIOD).await.unwrap();
+        }
+    }
+
+    async fn annotations(&self) -> usize {
+        orders_of(&self.client.get::<Node>("", "n").await.unwrap()).len()
+    }
+
+    /// The state of the volume that has the row.
+    fn state(&self) -> Option<State> {
+        let entries = self.directory.list().unwrap();
+        entries.iter().find(|entry| entry.path.join("row").exists()).map(|entry| entry.state)
+    }
+}
+
+#[tokio::test]
+async fn a_deleted_volume_is_erased_after_the_whole_period() {
+    let node = Fixture::new().await;
+    node.delete("first").await;
+    node.sweep(PERIOD).await;
+    assert_eq!(node.state(), Some(State::Trashed(STEP * PERIOD)));
+    node.sweep(1).await;
+    for directory in ["volumes/.trash", "volumes/.records"] {
+        assert_eq!(fs::read_dir(node.path(directory)).unwrap().count(), 0, "{directory}");
+    }
+    node.undelete("second").await;
+    assert!(matches!(node.mount().await, Err(Error::DataMissing { .. })));
+}
+
+#[tokio::test]
+async fn an_order_waits_for_pods_and_is_dropped_after_an_undelete() {
+    let node = Fixture::new().await;
+    let links = node.path("pods/uid/volumes/kubernetes.io~persistent-volume-claim");
+    fs::create_dir_all(&links).unwrap();
+    symlink(node.path("volumes/v"), links.join("data")).unwrap();
+    node.delete("first").await;
+    assert_eq!((node.state(), node.annotations().await), (Some(State::Live), 1));
+    node.undelete("second").await;
+    fs::remove_dir_all(links).unwrap();
+    node.collector().execute_orders().await.unwrap();
+    assert_eq!((node.state(), node.annotations().await), (Some(State::Live), 0));
+}
+
+#[tokio::test]
+async fn a_restored_volume_leaves_the_trash_and_gets_a_new_period() {
+    let node = Fixture::new().await;
+    node.delete("first").await;
+    node.sweep(PERIOD).await;
+    node.undelete("first").await;
+    node.sweep(1).await;
+    assert_eq!(node.state(), Some(State::Live));
+    node.delete("first").await;
+    assert_eq!(node.state(), Some(State::Trashed(Duration::ZERO)));
+}
+
+#[tokio::test]
+async fn a_deletion_replayed_by_a_restore_erases_nothing() {
+    let node = Fixture::new().await;
+    node.delete("first").await;
+    node.undelete("second").await;
+    node.mount().await.unwrap();
+    assert_eq!(node.state(), Some(State::Live));
+    node.delete("first").await;
+    node.sweep(2 * PERIOD).await;
+    assert_eq!(node.state(), Some(State::Held));
+}
+
+#[tokio::test]
+async fn unknown_volumes_and_those_of_another_cluster_are_kept() {
+    let node = Fixture::new().await;
+    node.client.delete::<PersistentVolume>("", "v", &Deletion::default()).await.unwrap();
+    node.sweep(2 * PERIOD).await;
+    assert_eq!(node.state(), Some(State::Live));
+    node.order(REMOVED, "v", "first").await;
+    node.directory.age("v", "other", STEP, Duration::ZERO).unwrap();
+    assert_eq!(node.state(), Some(State::Held));
+    node.directory.discard("v", "other", "first").unwrap();
+    assert_eq!(node.state(), Some(State::Held));
+}
+
+#[tokio::test]
+async fn an_ephemeral_volume_does_not_wait() {
+    let node = Fixture { is_ephemeral: true, ..Fixture::new().await };
+    node.mount().await.unwrap();
+    node.delete("first").await;
+    assert_eq!(node.state(), None);
+}
+
+#[tokio::test]
+async fn lost_data_is_reported_until_it_is_replaced_or_given_up() {
+    let node = Fixture::new().await;
+    fs::remove_dir_all(node.path("volumes")).unwrap();
+    fs::create_dir_all(node.path("volumes/v")).unwrap();
+    assert!(matches!(node.mount().await, Err(Error::DataMissing { .. })));
+    assert_eq!(node.annotations().await, 1);
+    fs::write(node.path("volumes/v/row"), "copy").unwrap();
+    node.mount().await.unwrap();
+    assert_eq!(node.annotations().await, 0);
+
+    fs::remove_dir_all(node.path("volumes/v")).unwrap();
+    assert!(matches!(node.mount().await, Err(Error::DataMissing { .. })));
+    node.annotate(json!({CREATED_ON: null})).await;
+    node.mount().await.unwrap();
+    node.mount().await.expect("a volume may be empty");
+}
+
+#[tokio::test]
+async fn the_operator_recovers_and_purges() {
+    let node = Fixture::new().await;
+    node.delete("first").await;
+    let spec = json!(node.directory.recover("v").unwrap().spec);
+    assert_eq!(
+        spec,
+        json!({"claimRef": {"namespace": "ns", "name": "data"}, "persistentVolumeReclaimPolicy": "Retain"})
+    );
+    assert!(matches!(node.directory.purge("v"), Err(Error::NotInTrash(_))));
+    node.order(REMOVED, "v", "first").await;
+    assert_eq!(node.state(), Some(State::Held));
+    node.directory.purge("v").unwrap();
+    assert!(matches!(node.directory.recover("v"), Err(Error::NotFound(_))));
+}
+
+#[tokio::test]
+async fn orders_reach_only_volumes() {
+    let node = Fixture::new().await;
+    fs::create_dir(node.path("outside")).unwrap();
+    node.order(GROWN, "v", "3Gi").await;
+    for name in ["../outside", "..", "", ".records"] {
+        node.order(GROWN, name, "1Gi").await;
+        node.order(REMOVED, name, "first").await;
+    }
+    node.order(REMOVED, "unknown", "").await;
+    assert_eq!((node.state(), node.annotations().await), (Some(State::Live), 0));
+    assert!(node.path("outside").exists() && node.path("volumes/.records/v").exists());
+    assert_eq!(Vec::from_iter(node.kernel.limits.lock().clone()), [(node.path("volumes/v"), 3 << 30)]);
+}

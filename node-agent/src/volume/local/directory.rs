@@ -1,0 +1,356 @@
+//! The files of local volumes. This is the only code in the agent that erases a persistent volume.
+//!
+//! | path below `volumes` | contents |
+//! |---|---|
+//! | `NAME/` | the data of a volume |
+//! | `.records/NAME` | the cluster and the claim that last mounted it, as JSON |
+//! | `.trash/NAME/` | the data of a deleted volume |
+//! | `.trash/.waited-NAME` | the seconds it has spent in the trash; without this file it never expires |
+//! | `.trash/.erasing-NAME/` | partly erased data, which must not be recovered |
+//!
+//! The trash is inside `volumes` because that may be a disk of its own. A missing or unreadable file always keeps the data.
+
+use std::{
+    fs::{self, File},
+    io,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use client::{
+    local_volumes::{CREATED_ON, PROVISIONER},
+    refs,
+    volumes::{PROVISIONED_BY, annotation},
+};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeSpec};
+use serde::{Deserialize, Serialize};
+use tracing::{info, warn};
+
+use super::Error;
+use crate::{
+    sys::{quota::TRASH, tree},
+    volume::{entries, ignore_missing, make_dir, persistent},
+};
+
+const RECORDS: &str = ".records";
+const ERASING: &str = ".erasing-";
+
+/// The local volumes of one node. All methods block, and may be called while the agent runs.
+#[derive(Clone, Debug)]
+pub struct Directory {
+    volumes: PathBuf,
+    pods: PathBuf,
+}
+
+/// A volume that has data on this node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Entry {
+    /// The name of its PersistentVolume.
+    pub name: String,
+    /// The current location of the data.
+    pub path: PathBuf,
+    /// Whether it is in the trash.
+    pub state: State,
+    /// The claim that last mounted it, as `namespace/name`.
+    pub claim: Option<String>,
+}
+
+/// Whether a volume is in the trash.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum State {
+    /// Not in the trash.
+    Live,
+    /// In the trash, with the time that has counted towards its erasure.
+    Trashed(Duration),
+    /// In the trash until it is recovered or purged, because its deletion could not be verified.
+    Held,
+}
+
+/// The last mount of a volume.
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Record {
+    cluster: String,
+    machine: String,
+    is_ephemeral: bool,
+    spec: PersistentVolumeSpec,
+}
+
+impl Record {
+    fn is_of(&self, cluster: &str, claim_uid: &str) -> bool {
+        let uid = self.spec.claim_ref.as_ref().and_then(|claim| claim.uid.as_deref());
+        self.cluster == cluster && uid == Some(claim_uid)
+    }
+}
+
+/// The files of one volume.
+struct Paths {
+    live: PathBuf,
+    record: PathBuf,
+    trashed: PathBuf,
+    waited: PathBuf,
+    erasing: PathBuf,
+}
+
+impl Directory {
+    /// The volumes of the agent with this [`root_dir`](crate::Options::root_dir).
+    pub fn new(root_dir: &Path) -> Self {
+        Self { volumes: root_dir.join("volumes"), pods: root_dir.join("pods") }
+    }
+
+    /// Lists the volumes in the trash and then the live ones, each by name.
+    pub fn list(&self) -> Result<Vec<Entry>, Error> {
+        let mut found = Vec::new();
+        for parent in [&self.volumes.join(TRASH), &self.volumes] {
+            let mut children = entries(parent).map_err(failed("list", parent))?;
+            children.sort();
+            for path in children {
+                let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+                let Ok(paths) = self.paths(&name) else { continue };
+                let state = if path == paths.live {
+                    State::Live
+                } else {
+                    paths.read_waited().map_or(State::Held, State::Trashed)
+                };
+                let claim = paths.read_record().and_then(|record| record.spec.claim_ref);
+                let claim = claim.and_then(|claim| Some(format!("{}/{}", claim.namespace?, claim.name?)));
+                found.push(Entry { name, path, state, claim });
+            }
+        }
+        Ok(found)
+    }
+
+    /// Takes a volume out of the trash, if it is there, and returns a PersistentVolume for it. That has the policy `Retain` and is
+    /// reserved for a claim of the previous name.
+    pub fn recover(&self, name: &str) -> Result<PersistentVolume, Error> {
+        let (paths, _lock) = (self.paths(name)?, self.lock()?);
+        paths.take_back()?;
+        if !exists(&paths.live)? {
+            return Err(Error::NotFound(name.to_owned()));
+        }
+        let mut record = paths.read_record().ok_or_else(|| Error::NoRecord(paths.live.clone()))?;
+        if let Some(claim) = &mut record.spec.claim_ref {
+            (claim.uid, claim.resource_version) = (None, None);
+        }
+        record.spec.persistent_volume_reclaim_policy = Some("Retain".to_owned());
+        // Without the claim's UID, no pending order matches the record.
+        paths.write_record(&record)?;
+        let mut volume = PersistentVolume { spec: Some(record.spec), ..PersistentVolume::default() };
+        volume.metadata.name = Some(name.to_owned());
+        let annotations = [(PROVISIONED_BY, PROVISIONER.to_owned()), (CREATED_ON, record.machine)];
+        volume.metadata.annotations = Some(annotations.map(|(key, value)| (key.to_owned(), value)).into());
+        Ok(volume)
+    }
+
+    /// Erases a volume in the trash immediately. Works on a full disk.
+    pub fn purge(&self, name: &str) -> Result<(), Error> {
+        let (paths, lock) = (self.paths(name)?, self.lock()?);
+        if !exists(&paths.trashed)? {
+            return Err(Error::NotInTrash(name.to_owned()));
+        }
+        paths.condemn()?;
+        drop(lock);
+        self.erase_condemned()
+    }
+
+    /// The location of a live volume.
+    pub(crate) fn path(&self, name: &str) -> Result<PathBuf, Error> {
+        Ok(self.paths(name)?.live)
+    }
+
+    /// Prepares the directory of a volume for a pod, and records the mount.
+    pub(super) fn open(
+        &self,
+        volume: &PersistentVolume,
+        cluster: String,
+        machine: String,
+        is_ephemeral: bool,
+    ) -> Result<(), Error> {
+        let name = refs::name(volume);
+        let (paths, _lock) = (self.paths(name)?, self.lock()?);
+        paths.take_back()?;
+        let previous = paths.read_record();
+        // Files without a record were copied here by the operator. An empty directory proves nothing.
+        let has_data = if previous.is_some() { exists(&paths.live)? } else { has_files(&paths.live)? };
+        if !has_data {
+            if let Some(machine) = annotation(&volume.metadata, CREATED_ON) {
+                return Err(Error::DataMissing {
+                    name: name.to_owned(),
+                    path: paths.live,
+                    machine: machine.to_owned(),
+                });
+            }
+            // The pod may run as any user. The parent keeps the machine's other users out.
+            make_dir(&paths.live, 0o777).map_err(failed("create", &paths.live))?;
+            durable_file::sync_directory(&self.volumes).map_err(failed("sync", &self.volumes))?;
+        }
+        let record = Record { cluster, machine, is_ephemeral, spec: volume.spec.clone().unwrap_or_default() };
+        // Remounting must work on a full disk.
+        if previous.as_ref() == Some(&record) { Ok(()) } else { paths.write_record(&record) }
+    }
+
+    /// Moves a deleted volume to the trash. Returns `false` while a pod still uses it.
+    ///
+    /// The volume expires only if the order comes from the cluster and names the claim that last mounted it.
+    pub(crate) fn discard(&self, name: &str, cluster: &str, claim_uid: &str) -> Result<bool, Error> {
+        let (paths, _lock) = (self.paths(name)?, self.lock()?);
+        if self.is_used(&paths.live).map_err(failed("list", &self.pods))? {
+            return Ok(false);
+        }
+        remove_file(&paths.waited)?;
+        if exists(&paths.live)? {
+            rename(&paths.live, &paths.trashed)?;
+            info!(volume = name, "moved a deleted volume to the trash");
+        } else if !exists(&paths.trashed)? {
+            return remove_file(&paths.record).map(|()| true);
+        }
+        match paths.read_record().filter(|record| record.is_of(cluster, claim_uid)) {
+            Some(record) if record.is_ephemeral => paths.condemn()?,
+            Some(_) => paths.write_waited(Duration::ZERO)?,
+            None => warn!(
+                volume = name,
+                "the deletion does not match the volume's last use, so it stays in the trash; see `kontiki volume list`"
+            ),
+        }
+        Ok(true)
+    }
+
+    /// Takes a volume out of the trash, if it is there.
+    pub(crate) fn take_back(&self, name: &str) -> Result<(), Error> {
+        let _lock = self.lock()?;
+        self.paths(name)?.take_back()
+    }
+
+    /// Adds `step` to a volume's time in the trash, or condemns it after `period`. The caller has just verified that `cluster` has no
+    /// such volume.
+    pub(crate) fn age(
+        &self,
+        name: &str,
+        cluster: &str,
+        step: Duration,
+        period: Duration,
+    ) -> Result<(), Error> {
+        let (paths, _lock) = (self.paths(name)?, self.lock()?);
+        let is_ours = paths.read_record().is_some_and(|record| record.cluster == cluster);
+        match paths.read_waited().filter(|_| is_ours) {
+            // Compared before adding, because the volume arrived in the middle of its first step.
+            Some(waited) if waited >= period => paths.condemn(),
+            Some(waited) => paths.write_waited(waited.saturating_add(step)),
+            None => remove_file(&paths.waited),
+        }
+    }
+
+    /// Erases condemned volumes. This can take minutes, so it does not hold the lock.
+    pub(crate) fn erase_condemned(&self) -> Result<(), Error> {
+        let (trash, mut outcome) = (self.volumes.join(TRASH), Ok(()));
+        for path in entries(&trash).map_err(failed("list", &trash))? {
+            if path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(ERASING)) {
+                outcome = outcome.and(ignore_missing(tree::remove(&path)).map_err(failed("erase", &path)));
+            }
+        }
+        outcome
+    }
+
+    /// Names come from the API and from the command line, and must not escape the directory.
+    fn paths(&self, name: &str) -> Result<Paths, Error> {
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '.');
+        if name.is_empty() || name.starts_with('.') || !name.chars().all(is_allowed) {
+            return Err(Error::NotFound(name.to_owned()));
+        }
+        let trash = self.volumes.join(TRASH);
+        Ok(Paths {
+            live: self.volumes.join(name),
+            record: self.volumes.join(RECORDS).join(name),
+            trashed: trash.join(name),
+            waited: trash.join(format!(".waited-{name}")),
+            erasing: trash.join(format!("{ERASING}{name}")),
+        })
+    }
+
+    /// Excludes other threads and processes. Also creates the trash early, while the disk has space.
+    fn lock(&self) -> Result<File, Error> {
+        for path in [&self.volumes, &self.volumes.join(RECORDS), &self.volumes.join(TRASH)] {
+            make_dir(path, 0o700).map_err(failed("create", path))?;
+        }
+        File::open(&self.volumes)
+            .and_then(|file| file.lock().map(|()| file))
+            .map_err(failed("lock", &self.volumes))
+    }
+
+    /// A force-deleted pod may keep running for a while.
+    fn is_used(&self, volume: &Path) -> io::Result<bool> {
+        let claims = format!("volumes/kubernetes.io~{}", persistent::PLUGIN);
+        for pod in entries(&self.pods)? {
+            if entries(&pod.join(&claims))?.iter().flat_map(fs::read_link).any(|to| to.starts_with(volume)) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}
+
+impl Entry {
+    /// Measures the disk space that the volume uses, in bytes.
+    pub fn measure(&self) -> u64 {
+        tree::measure(&self.path).0
+    }
+}
+
+impl Paths {
+    fn take_back(&self) -> Result<(), Error> {
+        remove_file(&self.waited)?;
+        // If the operator has put other files in its place, both copies are kept.
+        if exists(&self.trashed)? && !has_files(&self.live)? {
+            rename(&self.trashed, &self.live)?;
+            info!(path = %self.live.display(), "recovered a volume from the trash");
+        }
+        Ok(())
+    }
+
+    /// The point of no return.
+    fn condemn(&self) -> Result<(), Error> {
+        rename(&self.trashed, &self.erasing)?;
+        info!(path = %self.trashed.display(), "erasing a volume");
+        remove_file(&self.waited)?;
+        if exists(&self.live)? { Ok(()) } else { remove_file(&self.record) }
+    }
+
+    fn read_record(&self) -> Option<Record> {
+        serde_json::from_slice(&fs::read(&self.record).ok()?).ok()
+    }
+
+    fn write_record(&self, record: &Record) -> Result<(), Error> {
+        let json = serde_json::to_vec(record).expect("all keys are strings");
+        durable_file::write(&self.record, json).map_err(failed("write", &self.record))
+    }
+
+    fn read_waited(&self) -> Option<Duration> {
+        fs::read_to_string(&self.waited).ok()?.parse().ok().map(Duration::from_secs)
+    }
+
+    fn write_waited(&self, waited: Duration) -> Result<(), Error> {
+        durable_file::write(&self.waited, waited.as_secs().to_string()).map_err(failed("write", &self.waited))
+    }
+}
+
+fn exists(path: &Path) -> Result<bool, Error> {
+    path.try_exists().map_err(failed("inspect", path))
+}
+
+fn has_files(path: &Path) -> Result<bool, Error> {
+    Ok(exists(path)? && fs::read_dir(path).map_err(failed("list", path))?.next().is_some())
+}
+
+fn rename(from: &Path, to: &Path) -> Result<(), Error> {
+    durable_file::rename(from, to).map_err(failed("move", from))
+}
+
+fn remove_file(path: &Path) -> Result<(), Error> {
+    // A read-only file system refuses even if there is no such file.
+    if exists(path)? { fs::remove_file(path).map_err(failed("remove", path)) } else { Ok(()) }
+}
+
+fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Error + use<> {
+    let path = path.to_owned();
+    move |source| Error::File { action, path, source }
+}

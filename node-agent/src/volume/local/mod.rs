@@ -1,0 +1,92 @@
+//! Local persistent volumes: directories of this node, of which there is no other copy.
+//!
+//! ```text
+//!            first mount        PersistentVolume deleted        trash period, or `kontiki volume purge`
+//!   nothing ------------> live -------------------------> trash ---------------------------------------> erased
+//!                           ^--- undeleted, restored or recovered ---'
+//! ```
+//!
+//! - **D1**: data is erased only from the trash, and only after a linearizable read has shown that its cluster has no such volume.
+//! - **D2**: a volume's directory is created once. If it is missing later, pods do not start.
+//!
+//! A provisioned volume is named after the UID of its first claim, so its name is unique and survives an undelete. Its generation is the
+//! UID of the claim that last mounted it: an undeleted claim has a new UID, which an order from before the undelete cannot name.
+
+mod directory;
+
+use std::{io, path::PathBuf};
+
+use client::{
+    Client,
+    local_volumes::{self, CREATED_ON, MISSING},
+    refs,
+    volumes::annotation,
+};
+use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolume};
+use serde_json::json;
+
+pub use self::directory::{Directory, Entry, State};
+
+/// Why an operation on a local volume failed.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum Error {
+    #[error(
+        "the data of volume {name} is missing: it was created on {machine}, but is not at {path}. Mount its disk or copy the data \
+         there. To start with an empty volume instead: kubectl annotate pv {name} {}-",
+        CREATED_ON
+    )]
+    DataMissing { name: String, path: PathBuf, machine: String },
+    #[error("there is no volume {0:?} on this machine")]
+    NotFound(String),
+    #[error("volume {0} is not in the trash; delete its claim and its PersistentVolume first")]
+    NotInTrash(String),
+    #[error("the data is at {0}, but its claim is unknown; create a PersistentVolume with that local path")]
+    NoRecord(PathBuf),
+    #[error("cannot {action} {path}")]
+    File { action: &'static str, path: PathBuf, source: io::Error },
+    #[error(transparent)]
+    Api(#[from] client::Error),
+    #[error(transparent)]
+    Task(#[from] tokio::task::JoinError),
+}
+
+/// Makes the data of a volume available to a pod: creates its directory at the first use, or takes it out of the trash.
+///
+/// `is_ephemeral` means that the pod declares it as an ephemeral volume, which is erased without waiting.
+pub(crate) async fn open(
+    client: &Client,
+    directory: Directory,
+    node_name: &str,
+    volume: &PersistentVolume,
+    is_ephemeral: bool,
+) -> Result<(), Error> {
+    let node: Box<Node> = Box::new(client.get("", node_name).await?);
+    let system = node.status.as_ref().and_then(|status| status.node_info.as_ref());
+    let machine =
+        format!("{node_name} (machine ID {})", system.map_or("unknown", |system| system.machine_id.as_str()));
+    let mark = json!({"metadata": {"uid": refs::uid(volume), "annotations": {CREATED_ON: machine}}});
+    let cluster = cluster_id(client).await?;
+    let copy = Box::new(volume.clone());
+    let opened =
+        tokio::task::spawn_blocking(move || directory.open(&copy, cluster, machine, is_ephemeral)).await?;
+
+    let (name, is_missing) = (refs::name(volume), matches!(opened, Err(Error::DataMissing { .. })));
+    let is_reported = local_volumes::missing(&node).any(|missing| missing == name);
+    let mut reported = Ok(());
+    if is_missing != is_reported {
+        reported = local_volumes::annotate(client, node_name, MISSING, name, is_missing.then_some("")).await;
+    }
+    opened?;
+    reported?;
+    // The mark outlives the disk, and is set before any pod can write.
+    if annotation(&volume.metadata, CREATED_ON).is_none() {
+        client.merge::<PersistentVolume>("", name, &mark).await?;
+    }
+    Ok(())
+}
+
+/// The UID of `kube-system`, which by convention identifies a cluster. A restore preserves it.
+pub(crate) async fn cluster_id(client: &Client) -> Result<String, client::Error> {
+    Ok(client.get::<Namespace>("", "kube-system").await?.metadata.uid.unwrap_or_default())
+}
