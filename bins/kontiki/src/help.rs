@@ -14,7 +14,7 @@ fn heading_of(command: &str) -> &'static str {
         "up" | "down" | "status" | "image" => LOCAL,
         "console" | "logs" | "history" | "diff" | "undelete" | "rollback" | "addon" => LOOK,
         "install" | "uninstall" | "config" | "run" => MACHINES,
-        "backup" | "restore" | "upgrade" | "doctor" => MACHINES,
+        "backup" | "restore" | "volume" | "upgrade" | "doctor" => MACHINES,
         "server" | "agent" | "simulate" | "leave" | "clusterset" => MACHINES,
         "token" | "certificate" | "kubeconfig" | "encryption" | "rotate" => SECURITY,
         _ if command == "store" || store_ctl::Command::has_subcommand(command) => STORE,

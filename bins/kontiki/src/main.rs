@@ -41,6 +41,7 @@ mod store;
 mod token;
 mod up;
 mod upgrade;
+mod volume;
 
 #[cfg(feature = "jemalloc")]
 #[global_allocator]
@@ -78,6 +79,7 @@ enum Command {
     Doctor(doctor::Doctor),
     Backup(backup::Backup),
     Restore(restore::Restore),
+    Volume(volume::Volume),
     Upgrade(upgrade::Upgrade),
     Server(Box<server::Server>),
     Agent(Box<agent::Agent>),
@@ -147,6 +149,7 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Doctor(doctor) => doctor.run(),
         Command::Backup(backup) => backup.run(),
         Command::Restore(restore) => restore.run(),
+        Command::Volume(volume) => volume.run(),
         Command::Upgrade(upgrade) => upgrade.run(),
         Command::Server(server) => server.run(),
         Command::Agent(agent) => agent.run(),

@@ -101,6 +101,9 @@ fn summary(status: &status::Status) {
         let first = if nodes.len() >= status::NODES_MAX { "the first " } else { "" };
         let names = if down.is_empty() { String::new() } else { format!("; not ready: {}", down.join(", ")) };
         println!("Nodes:        {} of {first}{} ready{names}", nodes.len() - down.len(), nodes.len());
+        for node in nodes.iter().filter(|node| !node.missing_volumes.is_empty()) {
+            println!("Volumes:      data is missing on {}; run `kontiki doctor`", node.name);
+        }
     }
     if let Some(backup) = &status.backup {
         println!("Last backup:  {}", describe(backup));

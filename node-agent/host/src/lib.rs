@@ -12,6 +12,7 @@
 //!   restore       a cluster from a backup, or from its last server         (`kontiki restore`)
 //!   upgrade       another binary for the whole cluster, and the way back   (`kontiki upgrade`)
 //!   data_dir      which files in a data directory are Kontiki's            (`kontiki install`, `uninstall`)
+//!   volumes       local persistent volumes and their trash                 (`kontiki volume`)
 //!   addon         Prometheus in the cluster                                (`kontiki addon`)
 //!   kubeconfig    the user's kubeconfig, and requests as that user         (`kontiki history`, `logs`)
 //!   status        what answers now, seen from a server or a node           (`kontiki status`)
@@ -52,3 +53,5 @@ pub mod simulated;
 pub mod status;
 #[cfg(feature = "cluster")]
 pub mod upgrade;
+#[cfg(feature = "cluster")]
+pub mod volumes;

@@ -119,6 +119,8 @@ pub struct Node {
     pub ready: bool,
     /// Its other conditions that are true, such as `DiskPressure`.
     pub pressures: Vec<String>,
+    /// The local volumes whose data it cannot find.
+    pub missing_volumes: Vec<String>,
     /// Its internal addresses.
     pub addresses: Vec<IpAddr>,
     /// The CIDR of its pods, of the primary family.
@@ -211,6 +213,7 @@ async fn in_time<T>(address: &str, request: impl Future<Output = Result<T, Error
 }
 
 fn node(object: v1::Node) -> Node {
+    let missing_volumes = client::local_volumes::missing(&object).map(str::to_owned).collect();
     let status = object.status.unwrap_or_default();
     let conditions = status.conditions.into_iter().flatten().filter(|condition| condition.status == "True");
     let conditions: Vec<String> = conditions.map(|condition| condition.type_).collect();
@@ -219,6 +222,7 @@ fn node(object: v1::Node) -> Node {
         name: object.metadata.name.unwrap_or_default(),
         ready: conditions.iter().any(|kind| kind == "Ready"),
         pressures: conditions.into_iter().filter(|kind| kind.ends_with("Pressure")).collect(),
+        missing_volumes,
         addresses: internal.filter_map(|address| address.address.parse().ok()).collect(),
         pod_cidr: object.spec.and_then(|spec| spec.pod_cidr?.parse().ok()),
     }

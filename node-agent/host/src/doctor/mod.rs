@@ -4,6 +4,7 @@
 //!   machine   kernel, cgroups, programs, ports, disks, certificates, the service
 //!   network   firewall, clock, pods of other nodes, MTU, DNS, registries
 //!   cluster   servers, nodes, backups, upgrade, rotation
+//!   volumes   missing data, the trash
 //!   probe     one command, one request, one ping
 //!   bundle    an archive for whoever helps, without secrets
 //! ```
@@ -16,6 +17,7 @@ mod cluster;
 mod machine;
 mod network;
 mod probe;
+mod volumes;
 
 use std::{
     fmt, io,
@@ -83,6 +85,8 @@ enum Skip {
     Send(&'static str, #[source] io::Error),
     #[error(transparent)]
     File(#[from] kontiki::FileError),
+    #[error(transparent)]
+    Volumes(#[from] Box<crate::volumes::Error>),
     #[error("no mirror is set, and Docker Hub is not reached")]
     Offline(#[source] probe::Error),
 }
@@ -90,7 +94,7 @@ enum Skip {
 type Check = fn(&Subject) -> Result<Verdict, Skip>;
 
 /// Causes come before their effects, so the first finding is the one to begin with.
-const CHECKS: [(&str, Check); 21] = [
+const CHECKS: &[(&str, Check)] = &[
     ("config", machine::config),
     ("kernel", machine::kernel),
     ("cgroups", machine::cgroups),
@@ -105,6 +109,8 @@ const CHECKS: [(&str, Check); 21] = [
     ("service", machine::service),
     ("servers", cluster::servers),
     ("nodes", cluster::nodes),
+    ("volumes", volumes::missing),
+    ("trash", volumes::trash),
     ("pods", network::pods),
     ("mtu", network::mtu),
     ("dns", network::dns),
@@ -124,7 +130,7 @@ pub struct Report {
 pub fn examine(flags: &Flags) -> Report {
     kontiki::install_crypto();
     let subject = Arc::new(Subject::load(flags));
-    let checks = run(&subject, &CHECKS, CHECK_TIMEOUT);
+    let checks = run(&subject, CHECKS, CHECK_TIMEOUT);
     Report { subject, checks }
 }
 

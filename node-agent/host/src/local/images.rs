@@ -36,22 +36,27 @@ pub struct Nodes {
     archives: PathBuf,
     /// The name and the data directory of each that runs.
     running: Vec<(String, PathBuf)>,
+    /// The same, including stopped nodes.
+    pub(crate) all: Vec<(String, PathBuf)>,
 }
 
 impl Nodes {
     /// Those of a cluster that `up` started.
     pub fn of_cluster(data_dir: &Path) -> Result<Self, Error> {
         let layout = Layout::new(data_dir);
-        let dirs = layout.read()?.agents.into_iter().map(|agent| (layout.agent(&agent.name), agent.name));
+        let agents = layout.read()?.agents;
+        let dirs = agents.iter().map(|agent| (layout.agent(&agent.name), agent.name.clone()));
+        let all = dirs.clone().map(|(dir, name)| (name, dir.join("data"))).collect();
         let running = dirs.filter(|(dir, _)| process::running(dir).is_some());
         let running = running.map(|(dir, name)| (name, dir.join("data"))).collect();
-        Ok(Self { archives: layout.images(), running })
+        Ok(Self { archives: layout.images(), running, all })
     }
 
     /// The one node of an installed machine.
     pub fn of_agent(name: String, data_dir: PathBuf, is_running: bool) -> Self {
         let archives = data_dir.join("images");
-        Self { archives, running: is_running.then_some((name, data_dir)).into_iter().collect() }
+        let all = vec![(name, data_dir)];
+        Self { archives, running: if is_running { all.clone() } else { Vec::new() }, all }
     }
 }
 

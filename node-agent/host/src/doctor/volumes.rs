@@ -1,0 +1,42 @@
+//! The checks of local persistent volumes.
+
+use client::local_volumes::CREATED_ON;
+
+use super::{Finding, Skip, Subject, Verdict};
+use crate::{
+    config::Role,
+    volumes::{self, State},
+};
+
+/// A server reports on all nodes, a node on itself.
+pub(super) fn missing(subject: &Subject) -> Result<Verdict, Skip> {
+    subject.api()?;
+    let status = subject.status()?;
+    let nodes = status.nodes.as_ref().ok_or_else(|| Skip::Status { errors: status.errors.clone() })?;
+    let is_own = |name: &str| subject.node.as_ref().is_some_and(|own| own.name == name);
+    let nodes = nodes.iter().filter(|node| subject.config.has(Role::Server) || is_own(&node.name));
+    let findings = nodes.filter(|node| !node.missing_volumes.is_empty()).map(|node| {
+        let (name, volumes) = (&node.name, node.missing_volumes.join(" "));
+        Finding::new(
+            format!(
+                "Pods cannot start because the data of local volumes is missing on the node {name}: {volumes}. Mount their disk, \
+                 or copy the data back into agent/volumes"
+            ),
+            format!("kubectl annotate pv {volumes} {CREATED_ON}-   # only if the data is lost: starts with empty volumes"),
+        )
+    });
+    Ok(Verdict::new("no data is reported missing", findings))
+}
+
+pub(super) fn trash(subject: &Subject) -> Result<Verdict, Skip> {
+    let mut entries = volumes::of_agent(&subject.node()?.data_dir).list().map_err(Box::new)?;
+    entries.retain(|entry| entry.state != State::Live);
+    let findings = entries.iter().filter(|entry| entry.state == State::Held).map(|entry| {
+        let name = &entry.name;
+        Finding::new(
+            format!("The volume {name} is held in the trash: its deletion does not match its last use, as after a restore"),
+            format!("kontiki volume recover {name}   # or, to erase it: kontiki volume purge {name}"),
+        )
+    });
+    Ok(Verdict::new(format!("deleted volumes: {}; see `kontiki volume list`", entries.len()), findings))
+}
