@@ -2,19 +2,26 @@
 //!
 //! The key `kubeconfig` is as kubeadm writes it. The key `settings` is ours.
 
-use std::net::{IpAddr, SocketAddr};
+use std::{
+    net::{IpAddr, SocketAddr},
+    time::Duration,
+};
 
 use api::Cidrs;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use k8s_openapi::api::core::v1::ConfigMap;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
 
 use super::{Error, address::Network};
 use crate::ServerOptions;
 
 pub(crate) const NAMESPACE: &str = "kube-public";
 pub(crate) const NAME: &str = "cluster-info";
+/// Longest wait for the ConfigMap to be published, and the interval between reads.
+const PUBLISH_TIMEOUT: Duration = Duration::from_secs(30);
+const PUBLISH_POLL: Duration = Duration::from_millis(200);
 
 /// What all machines of a cluster must agree on, and where its servers are.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -93,12 +100,46 @@ impl Settings {
 
     /// The address that other machines join with.
     pub(super) async fn join_address(client: &client::Client) -> Result<String, Error> {
-        Ok(Self::of(&client.get(NAMESPACE, NAME).await?)?.urls().into_iter().next().unwrap_or_default())
+        Ok(Self::of(&read(client).await?)?.urls().into_iter().next().unwrap_or_default())
     }
 
     /// Those in the ConfigMap.
     pub(crate) fn of(config_map: &ConfigMap) -> Result<Self, Error> {
         let settings = config_map.data.as_ref().and_then(|data| data.get("settings"));
         serde_json::from_str(settings.map_or("", String::as_str)).map_err(Error::ClusterInfo)
+    }
+}
+
+/// Reads the ConfigMap, and waits for it if necessary: the first server becomes ready shortly before it publishes it.
+pub(crate) async fn read(client: &client::Client) -> Result<ConfigMap, client::Error> {
+    let deadline = Instant::now() + PUBLISH_TIMEOUT;
+    loop {
+        match client.get::<ConfigMap>(NAMESPACE, NAME).await {
+            Err(why) if why.is_not_found() && Instant::now() < deadline => sleep(PUBLISH_POLL).await,
+            result => return result,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_join_address_is_awaited_for_a_bounded_time() {
+        let client = client::Client::new(Arc::new(client::fake::Objects::new()));
+        Settings::join_address(&client).await.unwrap_err();
+
+        let settings =
+            Settings::new(&ServerOptions::in_dir("/data".as_ref()), "", ([192, 0, 2, 1], 6443).into());
+        let config_map: ConfigMap = serde_json::from_value(settings.config_map()).unwrap();
+        let publish = async {
+            sleep(PUBLISH_TIMEOUT / 2).await;
+            client.create(&config_map).await.unwrap();
+        };
+        let (address, ()) = tokio::join!(Settings::join_address(&client), publish);
+        assert_eq!(address.unwrap(), "https://192.0.2.1:6443");
     }
 }

@@ -46,7 +46,7 @@ impl Cluster {
         let selector = format!("{}=true", api::identity::SERVER_LEASE);
         let leases: Vec<Lease> = client.list("kube-system", &selector).await?;
         let nodes: Vec<v1::Node> = client.list("", "").await?;
-        let published = live_addresses(&client.get(cluster_info::NAMESPACE, cluster_info::NAME).await?);
+        let published = live_addresses(&cluster_info::read(client).await?);
         let is_live = |name: &str| {
             let lease = leases.iter().find(|lease| refs::name(*lease) == format!("kontiki-{name}"));
             let address =
