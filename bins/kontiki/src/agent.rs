@@ -4,7 +4,7 @@ use std::{net::IpAddr, path::PathBuf};
 
 use anyhow::Context;
 use clap::Args;
-use host::program;
+use host::{config::Role, disk_reserve, program};
 use kontiki::{
     Cidrs, CloudProvider, Component,
     agent::{self, Options},
@@ -128,6 +128,8 @@ impl Agent {
         program::start_log();
         let (clean_up, invitation) = (self.clean_up, self.join.invitation()?);
         let mut options = self.options()?;
+        let data_dir = options.data_dir.clone();
+        disk_reserve::release_if_full(&data_dir);
         if clean_up {
             options = agent::last_options(&options.data_dir)?.unwrap_or(options);
         }
@@ -140,7 +142,7 @@ impl Agent {
             let options = agent::prepare(options, invitation).await.context("the node cannot join")?;
             let stop = program::until_asked_to_stop()?;
             let agent = agent::Agent::start(options).await.context("the agent cannot start")?;
-            Ok(agent.run(stop).await?)
+            Ok(disk_reserve::hold_during(&data_dir, Role::Agent, agent.run(stop)).await?)
         })?
     }
 

@@ -7,7 +7,7 @@ use std::{
 
 use anyhow::Context;
 use clap::Args;
-use host::{disk_reserve, program};
+use host::{config::Role, disk_reserve, program};
 use kontiki::{Cidrs, CloudProvider, Component, ControlPlane, Options, Peer};
 
 use crate::join::{Join, SERVER_DIR};
@@ -254,7 +254,7 @@ impl Server {
                 return anyhow::Ok(());
             };
             let server = server.context("the server cannot start")?;
-            Ok(disk_reserve::hold_during(&data_dir, server.run(stop)).await?)
+            Ok(disk_reserve::hold_during(&data_dir, Role::Server, server.run(stop)).await?)
         })?
     }
 

@@ -18,6 +18,13 @@ pub struct FileError {
     pub source: io::Error,
 }
 
+impl FileError {
+    /// Whether the file system is out of space or inodes, or a quota is exhausted.
+    pub fn is_disk_full(&self) -> bool {
+        matches!(self.source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+    }
+}
+
 /// Adds the action and the path to an I/O error, for `map_err`.
 pub fn failed(action: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> FileError {
     let path = path.into();
@@ -53,13 +60,18 @@ pub fn make_dir(path: &Path) -> Result<(), FileError> {
 }
 
 /// Replaces a file atomically and durably, readable by the owner only. Written by root, it keeps its owner, or gets that of its directory.
+///
+/// A full disk is not an error if the file already has these contents.
 pub fn write_private(path: &Path, bytes: &[u8]) -> Result<(), FileError> {
     if let Some(dir) = path.parent() {
         make_dir(dir)?;
     }
     let owner = inherited_owner(path).filter(|(uid, _)| *uid != 0 && rustix::process::geteuid().is_root());
     let (uid, gid) = owner.unzip();
-    durable_file::Options::new().owner(uid, gid).write(path, bytes).map_err(failed("write", path))
+    match durable_file::Options::new().owner(uid, gid).write(path, bytes).map_err(failed("write", path)) {
+        Err(why) if why.is_disk_full() && fs::read(path).is_ok_and(|old| old == bytes) => Ok(()),
+        written => written,
+    }
 }
 
 /// Writes a value as indented JSON, with [`write_private`].

@@ -48,6 +48,7 @@ const AGENT_NAMES: &[&str] = &[
     "pki",
     "run",
     "runtime",
+    "start-reserve",
     "wireguard.key",
     CLAIM,
 ];
@@ -66,6 +67,7 @@ const SERVER_NAMES: &[&str] = &[
     "recovering",
     "restoring",
     "s3-credentials",
+    "start-reserve",
     "store",
     "store-before-*",
     "tls",

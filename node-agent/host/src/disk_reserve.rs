@@ -1,13 +1,17 @@
-//! A file that holds space on a server's disk, and is deleted when something else has filled the disk.
+//! Files that hold disk space, and are deleted when something else has filled the disk (invariant D4).
 //!
-//! The store refuses writes on a full disk, and to delete a pod or a namespace is a write. With the reserve the API goes on for long enough
-//! to remove the cause, and a server can start.
+//! | reserve | held by | released | so that |
+//! |---|---|---|---|
+//! | `start-reserve` | servers and agents | at a start on a full disk | certificates, sockets and state files can be written, and the agent can evict |
+//! | `disk-reserve` | servers | also while running | the store accepts writes, such as the deletion of the pod that filled the disk |
 
 use std::{convert::Infallible, fs, io, path::Path, time::Duration};
 
 use operations::files::free_bytes;
-use rustix::fs::{FallocateFlags, fallocate};
+use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use tracing::{debug, info, warn};
+
+use crate::config::Role;
 
 /// The file, in the data directory.
 const FILE: &str = "disk-reserve";
@@ -21,6 +25,16 @@ const TAKE_BYTES_MIN: u64 = 1 << 30;
 const FILLING_BYTES: u64 = 1 << 20;
 /// Time between two checks.
 const CHECK: Duration = Duration::from_secs(2);
+
+/// The directory of the start reserve, in the data directory.
+const START_DIR: &str = "start-reserve";
+/// The start reserve consists of many files, because a disk can also run out of inodes.
+const START_FILES: u64 = 64;
+/// Size of each file: 8 MiB in total.
+const START_FILE_BYTES: u64 = 128 << 10;
+/// The start reserve is released below this many free bytes or inodes, and taken with twice as many.
+const START_FREE_BYTES_MIN: u64 = 32 << 20;
+const START_FREE_INODES_MIN: u64 = 256;
 
 /// What to do with the reserve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,8 +52,25 @@ fn plan(is_held: bool, before: u64, free: u64) -> Option<Step> {
     }
 }
 
-/// Releases the reserve of a server if its disk is full. For before it starts, which takes space.
+/// Decides on the start reserve. Some file systems do not count inodes.
+fn plan_start(free_bytes: u64, free_inodes: Option<u64>) -> Option<Step> {
+    match (free_bytes / START_FREE_BYTES_MIN).min(free_inodes.unwrap_or(u64::MAX) / START_FREE_INODES_MIN) {
+        0 => Some(Step::Release),
+        1 => None,
+        _ => Some(Step::Take),
+    }
+}
+
+fn start_step(data_dir: &Path) -> Option<Step> {
+    let disk = statvfs(data_dir).ok()?;
+    plan_start(disk.f_bavail.saturating_mul(disk.f_frsize), (disk.f_files > 0).then_some(disk.f_favail))
+}
+
+/// Releases the reserves in a data directory if its disk is full. Call this before a server or an agent starts.
 pub fn release_if_full(data_dir: &Path) {
+    if start_step(data_dir) == Some(Step::Release) && fs::remove_dir_all(data_dir.join(START_DIR)).is_ok() {
+        warn!("the disk is full: starting with reserved space");
+    }
     if let Ok(free) = free_bytes(data_dir)
         && plan(data_dir.join(FILE).exists(), free, free) == Some(Step::Release)
     {
@@ -47,22 +78,29 @@ pub fn release_if_full(data_dir: &Path) {
     }
 }
 
-/// Holds the reserve while there is room for it, until `work` ends.
-pub async fn hold_during<T>(data_dir: &Path, work: impl Future<Output = T>) -> T {
+/// Holds the reserves of a role while there is room for them, until `work` ends.
+pub async fn hold_during<T>(data_dir: &Path, role: Role, work: impl Future<Output = T>) -> T {
     tokio::select! {
         done = work => done,
-        never = keep(data_dir) => match never {},
+        never = keep(data_dir, role) => match never {},
     }
 }
 
-async fn keep(data_dir: &Path) -> Infallible {
+async fn keep(data_dir: &Path, role: Role) -> Infallible {
     let mut before = u64::MAX;
     loop {
         let data_dir = data_dir.to_owned();
         let check = move || {
             let free = free_bytes(&data_dir).ok()?;
-            if let Some(step) = plan(data_dir.join(FILE).exists(), before, free) {
+            if role == Role::Server
+                && let Some(step) = plan(data_dir.join(FILE).exists(), before, free)
+            {
                 apply(&data_dir, step);
+            }
+            if start_step(&data_dir) == Some(Step::Take)
+                && let Err(error) = take_start(&data_dir.join(START_DIR))
+            {
+                debug!(%error, "cannot reserve disk space for the next start");
             }
             Some(free)
         };
@@ -74,7 +112,7 @@ async fn keep(data_dir: &Path) -> Infallible {
 fn apply(data_dir: &Path, step: Step) {
     let path = data_dir.join(FILE);
     match step {
-        Step::Take => match take(&path) {
+        Step::Take => match take(&path, BYTES) {
             Ok(()) => info!(bytes = BYTES, "disk space is held in reserve"),
             // Not every file system can allocate ahead.
             Err(error) => debug!(%error, "no disk space could be held in reserve"),
@@ -86,10 +124,19 @@ fn apply(data_dir: &Path, step: Step) {
     }
 }
 
+fn take_start(dir: &Path) -> io::Result<()> {
+    let path = |number: u64| dir.join(number.to_string());
+    if path(START_FILES).exists() {
+        return Ok(());
+    }
+    fs::create_dir_all(dir)?;
+    (1..=START_FILES).try_for_each(|number| take(&path(number), START_FILE_BYTES))
+}
+
 /// The file gets its name when it has its space.
-fn take(path: &Path) -> io::Result<()> {
+fn take(path: &Path, bytes: u64) -> io::Result<()> {
     let writer = durable_file::Options::new().no_sync().create(path)?;
-    fallocate(writer.file(), FallocateFlags::empty(), 0, BYTES)?;
+    fallocate(writer.file(), FallocateFlags::empty(), 0, bytes)?;
     writer.commit()
 }
 
@@ -114,5 +161,18 @@ mod tests {
     #[test]
     fn the_reserve_covers_what_the_store_wants_free() {
         assert_eq!(kontiki::store::Options::single("/data").free_bytes_min, FREE_BYTES_MIN);
+    }
+
+    #[test]
+    fn the_start_reserve_covers_both_space_and_inodes() {
+        for (free_mib, free_inodes, expected) in [
+            (0, Some(9999), Some(Step::Release)),
+            (9999, Some(0), Some(Step::Release)),
+            (40, None, None),
+            (9999, Some(300), None),
+            (64, None, Some(Step::Take)),
+        ] {
+            assert_eq!(plan_start(free_mib << 20, free_inodes), expected, "{free_mib} {free_inodes:?}");
+        }
     }
 }

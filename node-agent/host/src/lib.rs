@@ -17,7 +17,7 @@
 //!   kubeconfig    the user's kubeconfig, and requests as that user         (`kontiki history`, `logs`)
 //!   status        what answers now, seen from a server or a node           (`kontiki status`)
 //!   doctor        what is wrong with a machine, and how to mend it         (`kontiki doctor`)
-//!   disk_reserve  space that a server gives back when its disk is full     (`kontiki server`)
+//!   disk_reserve  space that is released when the disk is full             (`kontiki server`, `agent`)
 //! ```
 //!
 //! The single-role binaries use only `program`, and leave out the feature `cluster`.

@@ -24,7 +24,7 @@ use k8s_openapi::api::core::v1::Node;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::json;
 use tokio::time::Instant;
-use tracing::info;
+use tracing::{info, warn};
 
 use super::{
     Error, Invitation, JOINED,
@@ -156,9 +156,15 @@ pub fn own_address(options: &NodeOptions) -> Result<Option<OwnAddress>, Error> {
     OwnAddress::read(&options.data_dir, options.address, joined.cluster.network(), FLAG)
 }
 
-/// Records the options with which the agent starts.
+/// Records the options with which the agent starts. On a full disk the previous ones stay, because only a running agent can free space.
 pub fn save_agent_options(data_dir: &Path, options: &impl Serialize) -> Result<(), Error> {
-    Ok(write_json(&data_dir.join(OPTIONS), options)?)
+    match write_json(&data_dir.join(OPTIONS), options) {
+        Err(why) if why.is_disk_full() => {
+            warn!(%why, "the disk is full; starting anyway");
+            Ok(())
+        }
+        written => Ok(written?),
+    }
 }
 
 /// Reads what [`save_agent_options`] has recorded.
