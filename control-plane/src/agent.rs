@@ -114,7 +114,9 @@ impl Agent {
                 let (socket, dirs) = (of.socket.clone(), of.image_dirs.clone());
                 let server = runtime::Server::start(of).await?;
                 let network = server.pod_network();
-                spawn(&mut parts, "image import", image_import::follow(server.images(), dirs, stop.clone()));
+                let imports =
+                    image_import::follow(server.images(), dirs, server.failed_imports(), stop.clone());
+                spawn(&mut parts, "image import", imports);
                 parts.spawn(async move {
                     ("the container runtime", server.serve(ending).await.map_err(Error::from))
                 });

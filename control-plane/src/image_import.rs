@@ -13,17 +13,34 @@ use tracing::{info, warn};
 /// How often the image directories are looked at.
 const IMAGES_POLL: Duration = Duration::from_secs(1);
 
-/// Imports archives that appear or change in the image directories. Those there at the start were imported already.
-pub(crate) async fn follow(store: Arc<runtime::image::Store>, dirs: Vec<PathBuf>, stop: CancellationToken) {
+/// Imports archives that appear or change in the image directories. Those there at the start were imported already, except
+/// the `failed` ones.
+pub(crate) async fn follow(
+    store: Arc<runtime::image::Store>,
+    dirs: Vec<PathBuf>,
+    failed: Vec<PathBuf>,
+    stop: CancellationToken,
+) {
+    let free_bytes = || operations::files::free_bytes(&store.layers_dir()).unwrap_or(0);
+    let mut free_at_failure: BTreeMap<PathBuf, u64> =
+        failed.into_iter().map(|path| (path, free_bytes())).collect();
     let mut known = archives(&dirs);
     while stop.run_until_cancelled(tokio::time::sleep(IMAGES_POLL)).await.is_some() {
         let present = archives(&dirs);
-        for (path, _) in present.iter().filter(|(path, stamp)| known.get(*path) != Some(stamp)) {
+        free_at_failure.retain(|path, _| present.contains_key(path));
+        for (path, stamp) in &present {
+            let is_due =
+                free_at_failure.get(path).is_some_and(|before| should_retry(stamp.1, *before, free_bytes()));
+            if known.get(path) == Some(stamp) && !is_due {
+                continue;
+            }
+            free_at_failure.remove(path);
             let (store, file) = (Arc::clone(&store), path.clone());
             let import = move || runtime::image::archive::import(&store, &file, None);
             match tokio::task::spawn_blocking(import).await {
                 Ok(Ok(images)) => info!(path = %path.display(), images = images.len(), "imported"),
                 Ok(Err(why)) => {
+                    free_at_failure.insert(path.clone(), free_bytes());
                     warn!(path = %path.display(), error = %why, "an image archive cannot be imported")
                 }
                 Err(_) => warn!(path = %path.display(), "importing an image archive was cut off"),
@@ -31,6 +48,11 @@ pub(crate) async fn follow(store: Arc<runtime::image::Store>, dirs: Vec<PathBuf>
         }
         known = present;
     }
+}
+
+/// Whether so much space was freed that a failed import may now succeed. Each attempt fills the disk, so there must be few.
+fn should_retry(archive_bytes: u64, free_before: u64, free_now: u64) -> bool {
+    free_now / 2 > free_before.max(archive_bytes)
 }
 
 /// Archives with what tells one state of a file from another. A file that was just written is left for the next look:
@@ -47,4 +69,16 @@ fn archives(dirs: &[PathBuf]) -> BTreeMap<PathBuf, (SystemTime, u64)> {
             (archive && settled).then_some((path, (meta.modified().ok()?, meta.len())))
         })
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_import_is_retried_only_after_space_was_freed() {
+        for (before, now, expected) in [(0, 0, false), (0, 150, false), (0, 300, true), (300, 400, false)] {
+            assert_eq!(should_retry(100, before, now), expected, "{before} {now}");
+        }
+    }
 }

@@ -55,6 +55,7 @@ use sandbox::Sandbox;
 /// A CRI runtime that is ready to serve.
 #[derive(Debug)]
 pub struct Server {
+    failed_imports: Vec<PathBuf>,
     runtime: Arc<Runtime>,
     listener: std::os::unix::net::UnixListener,
 }
@@ -118,15 +119,15 @@ impl Server {
             options,
         });
         runtime.recover().await?;
-        runtime.import_images().await?;
+        let failed_imports = runtime.import_images().await?;
         let listener = sockets::bind(&runtime.options.socket)?;
-        Ok(Self { runtime, listener })
+        Ok(Self { failed_imports, runtime, listener })
     }
 
     /// Serves until told to stop. Pods go on without it.
     #[boxed]
     pub async fn serve(self, shutdown: CancellationToken) -> Result<()> {
-        let Self { runtime, listener } = self;
+        let Self { runtime, listener, .. } = self;
         let listener =
             tokio::net::UnixListener::from_std(listener).map_err(Error::system("serving the CRI socket"))?;
         let streaming = streaming::serve(runtime.clone(), shutdown.child_token());
@@ -157,7 +158,7 @@ impl Server {
     /// Removes every pod, the pod network and the cgroups: what stops a node for good. Images stay.
     #[boxed]
     pub async fn purge(self) -> Result<()> {
-        let Self { runtime, listener } = self;
+        let Self { runtime, listener, .. } = self;
         drop(listener);
         let sandboxes: Vec<_> = runtime.sandboxes.lock().keys().cloned().collect();
         for id in sandboxes {
@@ -176,6 +177,11 @@ impl Server {
         self.runtime.images.clone()
     }
 
+    /// The image archives that could not be imported at the start.
+    pub fn failed_imports(&self) -> Vec<PathBuf> {
+        self.failed_imports.clone()
+    }
+
     /// The pod network, for routes to other nodes, which CRI has no call for.
     pub fn pod_network(&self) -> Arc<PodNetwork> {
         self.runtime.network.clone()
@@ -183,21 +189,24 @@ impl Server {
 }
 
 impl Runtime {
-    async fn import_images(&self) -> Result<()> {
+    /// Returns the archives that failed.
+    async fn import_images(&self) -> Result<Vec<PathBuf>> {
         let (images, directories) = (self.images.clone(), self.options.image_dirs.clone());
         let in_use = self.layers_in_use();
         let import = move || {
+            let mut failed = Vec::new();
             for directory in &directories {
                 for (path, outcome) in archive::import_dir(&images, directory) {
                     match outcome {
                         Ok(found) => tracing::info!(path = %path.display(), images = found.len(), "imported"),
                         Err(error) => {
-                            tracing::error!(path = %path.display(), error = error.chain(), "importing images")
+                            tracing::error!(path = %path.display(), error = error.chain(), "importing images");
+                            failed.push(path);
                         }
                     }
                 }
             }
-            images.sweep(&in_use)
+            images.sweep(&in_use).map(|()| failed)
         };
         blocking(import).await
     }
