@@ -62,7 +62,7 @@ pub enum Error {
     /// The response does not have the expected type.
     #[error("cannot understand the server's answer: {0}")]
     Decode(serde_json::Error),
-    /// No server is known, or all of them timed out.
+    /// No server is known.
     #[error("no server answers")]
     NoServer,
 }

@@ -68,11 +68,12 @@ impl Connection {
         self.ask(Method::POST, query, ANSWER_TIMEOUT).await.map(drop)
     }
 
-    /// The part of the binary that begins here.
+    /// Fetches up to `length` bytes of the binary.
     #[boxed]
-    pub async fn part(&mut self, offset: u64) -> Result<Bytes, Error> {
+    pub async fn part(&mut self, offset: u64, length: u64) -> Result<Bytes, Error> {
         let mut query = Query::default();
         query.push("offset", offset.to_string());
+        query.push("length", length.to_string());
         self.ask(Method::GET, query, PART_TIMEOUT).await
     }
 
@@ -84,10 +85,11 @@ impl Connection {
         let mut last = crate::http::Error::NoServer;
         for _ in 0..self.addresses.len() {
             let answer = timeout(limit, self.http.ask_bytes(method.clone(), &self.addresses[0], &path)).await;
-            match answer {
-                Ok(Ok(answer)) => return Ok(answer),
-                Ok(Err(why)) => last = why,
-                Err(_elapsed) => {}
+            match answer.unwrap_or_else(|_| Err(crate::http::Error::timeout(&self.addresses[0]))) {
+                Ok(answer) => return Ok(answer),
+                // A server that does not have the binary yet must not hide why the others failed.
+                Err(why) if why.is(503) && !matches!(last, crate::http::Error::NoServer) => {}
+                Err(why) => last = why,
             }
             self.addresses.rotate_left(1);
         }

@@ -51,7 +51,7 @@ impl Plugin for Controller {
     }
 }
 
-/// An upgrade's id, phase and switched machines, and since when this leader has seen them. No clocks are compared: a new leader
+/// An upgrade's [`plan::position`], and since when this leader has seen it. No clocks are compared: a new leader
 /// waits anew.
 type Turn = Option<(Value, Instant)>;
 
@@ -62,7 +62,7 @@ impl Controller {
         if plan::is_at_rest(&upgrade) {
             return Ok(());
         }
-        let seen = json!([upgrade.spec.id, upgrade.status.phase, upgrade.status.switched]);
+        let seen = plan::position(&upgrade);
         turn.take_if(|(before, _)| *before != seen);
         let waited = turn.get_or_insert_with(|| (seen, Instant::now())).1.elapsed();
         let members = serde_json::from_value(self.members.list().await?)?;

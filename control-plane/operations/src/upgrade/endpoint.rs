@@ -3,7 +3,7 @@
 //! | request | answer |
 //! |---|---|
 //! | `GET` | the machine's instruction, or `null` if there has been no upgrade |
-//! | `GET ?offset=N` | a part of the binary |
+//! | `GET ?offset=N&length=N` | a part of the binary |
 //! | `POST ?id=..&state=..&message=..` | `null`, when the machine's report is recorded |
 //!
 //! A node is the machine that its certificate names. A member of `system:masters` is the server that it names with `server=`, or
@@ -25,7 +25,7 @@ use crate::{join::cluster_info, presence};
 
 /// The path.
 pub const PATH: &str = "/kontiki/upgrade";
-/// Size of a part of the binary. At 1 Mbit/s it still arrives within the time limit of a request.
+/// Maximum size of a part of the binary.
 const PART_BYTES_MAX: u64 = 4 << 20;
 /// Characters of a report's message that are kept.
 const MESSAGE_CHARS_MAX: usize = 300;
@@ -65,7 +65,9 @@ impl endpoint::Endpoint for Endpoint {
         };
         match (verb, query.get("offset")) {
             ("get", None) => self.instruct(&upgrade, machine).await,
-            ("get", Some(offset)) => read_part(&upgrade.spec, offset).await,
+            ("get", Some(offset)) => {
+                read_part(&upgrade.spec, offset, query.text("length").parse().unwrap_or(PART_BYTES_MAX)).await
+            }
             ("post", _) => self.record(&upgrade, &machine, query).await.map(|()| "null".into()),
             _ => Err(Status::failure(Reason::MethodNotAllowed, "only GET and POST are allowed here")),
         }
@@ -128,12 +130,12 @@ fn accept(upgrade: &Upgrade, machine: &Machine, query: &Query) -> Result<Report,
     Ok(Report { state, message })
 }
 
-async fn read_part(spec: &Spec, offset: &str) -> Result<Bytes, Status> {
+async fn read_part(spec: &Spec, offset: &str, length: u64) -> Result<Bytes, Status> {
     let offset = offset.parse::<u64>().ok().filter(|offset| *offset < spec.size_bytes);
     let (Some(offset), Some(path)) = (offset, binary_file(&spec.sha256)) else {
         return Err(Status::bad_request("the binary has no such part"));
     };
-    let mut part = vec![0; PART_BYTES_MAX.min(spec.size_bytes - offset) as usize];
+    let mut part = vec![0; PART_BYTES_MAX.min(length).min(spec.size_bytes - offset) as usize];
     let read = tokio::task::spawn_blocking(move || {
         File::open(path)?.read_exact_at(&mut part, offset).map(|()| part)
     });

@@ -143,7 +143,7 @@ impl fmt::Display for Machine {
 pub struct Report {
     /// How far it is.
     pub state: State,
-    /// Why it has failed; empty otherwise.
+    /// Why it has failed, or how much it has downloaded; empty otherwise.
     #[serde(default)]
     pub message: String,
 }

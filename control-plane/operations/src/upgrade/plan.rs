@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
+use serde_json::{Value, json};
+
 use super::{Cluster, Goal, Machine, Phase, Progress, State, Upgrade};
 
 /// Time that a machine has to say anything at all. It asks for its instruction every few seconds.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
-/// Time that all machines have to fetch the binary.
-const PREPARATION_MAX: Duration = Duration::from_secs(30 * 60);
+/// Time after which preparation fails if no download has advanced. A machine that still reaches a server reports a stall earlier.
+const STALL_MAX: Duration = Duration::from_secs(10 * 60);
 /// What a machine's turn may take beyond its trial and the wait for the old binary: two stops and the polls.
 const TURN_MARGIN: Duration = Duration::from_secs(120);
 /// One in so many nodes restarts its agent at a time, and at least one.
@@ -15,7 +17,7 @@ const NODE_BATCH_DIVISOR: usize = 10;
 /// Machines that a message names.
 const NAMED_MAX: usize = 5;
 
-/// What the status becomes. `waited` is the time since the phase or the switched machines last changed.
+/// What the status becomes. `waited` is the time since the [`position`] last changed.
 pub(super) fn next(upgrade: &Upgrade, cluster: &Cluster, waited: Duration) -> Progress {
     let mut plan = Plan { upgrade, cluster, waited, status: upgrade.status.clone() };
     match (upgrade.status.phase, upgrade.spec.goal) {
@@ -28,6 +30,12 @@ pub(super) fn next(upgrade: &Upgrade, cluster: &Cluster, waited: Duration) -> Pr
         (Phase::Upgraded, _) => plan.hold(),
     }
     plan.status
+}
+
+/// Changes whenever the upgrade advances. During preparation, the reports say how much each machine has downloaded.
+pub(super) fn position(upgrade: &Upgrade) -> Value {
+    let Progress { phase, switched, reports, .. } = &upgrade.status;
+    json!([upgrade.spec.id, phase, switched, (*phase == Phase::Preparing).then_some(reports)])
 }
 
 /// Whether [`next`] would change nothing, whatever the cluster looks like.
@@ -78,14 +86,16 @@ impl<'a> Plan<'a> {
         if let Some(failure) = self.failure(|_| true) {
             self.give_up(failure);
         } else if !silent.is_empty() && self.waited > SILENCE_MAX {
-            self.give_up(format!(
-                "no answer from {}: only machines that were set up with `kontiki install` take part; leave out other nodes with --skip",
-                names(&silent)
-            ));
+            let cause = if silent.iter().any(|machine| self.cluster.is_up(machine)) {
+                "a machine must reach a server and run the service from `kontiki install`"
+            } else {
+                "down or unreachable"
+            };
+            self.give_up(format!("no answer from {}: {cause}; leave out nodes with --skip", names(&silent)));
         } else if busy.is_empty() {
             self.enter(Phase::Upgrading);
-        } else if self.waited > PREPARATION_MAX {
-            self.give_up(format!("the binary did not reach {} in time", names(&busy)));
+        } else if self.waited > STALL_MAX {
+            self.give_up(format!("the download on {} made no progress for {STALL_MAX:?}", names(&busy)));
         } else {
             self.status.message = format!("sending the binary to {}", names(&busy));
         }
@@ -371,5 +381,17 @@ mod tests {
                 ("a:Committed+ m:Committed+", 0, "Finalized am"),
             ],
         );
+    }
+
+    #[test]
+    fn download_progress_restarts_the_timeout_only_during_preparation() {
+        let at = |phase, message: &str| {
+            let report = Report { state: State::Fetching, message: message.to_owned() };
+            let status =
+                Progress { phase, reports: [(Machine::node("n"), report)].into(), ..Progress::default() };
+            position(&Upgrade { status, ..Upgrade::default() })
+        };
+        assert_ne!(at(Phase::Preparing, "1"), at(Phase::Preparing, "2"));
+        assert_eq!(at(Phase::Upgrading, "1"), at(Phase::Upgrading, "2"));
     }
 }

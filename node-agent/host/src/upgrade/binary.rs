@@ -2,7 +2,7 @@
 
 use std::{
     fs::{self, File, Permissions},
-    io::{self, Read as _, Write as _},
+    io::{self, Read as _},
     os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
     process::Stdio,
@@ -11,10 +11,10 @@ use std::{
 
 use operations::{
     files::{failed, free_bytes},
-    upgrade::{Connection, DIRECTORY, Spec, binary_file},
+    upgrade::{DIRECTORY, Spec, binary_file},
 };
 use sha2::{Digest as _, Sha256};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 
 use super::Error;
 use crate::service::BINARY;
@@ -25,9 +25,6 @@ pub(super) const BYTES_MAX: u64 = 2 << 30;
 const FREE_BYTES_MIN: u64 = 64 << 20;
 /// Time that the binary has for each preflight check.
 const PREFLIGHT_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a download goes on while no server sends anything, and the pause between tries.
-const STALL_MAX: Duration = Duration::from_secs(120);
-const RETRY: Duration = Duration::from_secs(1);
 
 /// Where the binary of an upgrade is kept.
 pub(super) fn path(spec: &Spec) -> Result<PathBuf, Error> {
@@ -70,38 +67,11 @@ pub(super) fn check_space(size_bytes: u64, copies: u64) -> Result<(), Error> {
     Ok(())
 }
 
-/// Downloads the binary, unless it is there.
-pub(super) async fn fetch(spec: &Spec, connection: &mut Connection) -> Result<(), Error> {
-    if spec.size_bytes > BYTES_MAX {
-        return Err(Error::TooLarge);
-    }
-    if is_present(spec).await? {
-        return check_space(spec.size_bytes, 1);
-    }
-    check_space(spec.size_bytes, 2)?;
-    let partial = Partial::new("download");
-    let mut file = File::create(&partial.0).map_err(failed("write", &partial.0))?;
-    let (mut offset, mut progressed) = (0, Instant::now());
-    while offset < spec.size_bytes {
-        match connection.part(offset).await {
-            Ok(part) if !part.is_empty() => {
-                file.write_all(&part).map_err(failed("write", &partial.0))?;
-                (offset, progressed) = (offset + part.len() as u64, Instant::now());
-            }
-            Ok(_) => return Err(Error::EmptyPart),
-            Err(why) if progressed.elapsed() > STALL_MAX => return Err(why.into()),
-            Err(_) => sleep(RETRY).await,
-        }
-    }
-    drop(file);
-    partial.keep(spec).await
-}
-
 /// A file in the directory that is not the binary yet. It is removed when dropped.
 pub(super) struct Partial(pub(super) PathBuf);
 
 impl Partial {
-    fn new(name: &str) -> Self {
+    pub(super) fn new(name: &str) -> Self {
         Self(Path::new(DIRECTORY).join(name))
     }
 

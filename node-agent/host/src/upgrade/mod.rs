@@ -5,12 +5,14 @@
 //!   participant     does what this machine is told, and returns by itself                  (`kontiki run`)
 //!   record          what the participant remembers, and what follows from it
 //!   crashes         when a binary that has passed its trial is given up
+//!   download        fetches the new binary in short slices
 //!   binary          the new binary as a file: its sum, its architecture, whether it runs
 //! ```
 
 mod binary;
 mod candidate;
 mod crashes;
+mod download;
 mod participant;
 mod record;
 
@@ -43,6 +45,8 @@ pub enum Error {
     NoSpace { directory: PathBuf, free_mib: u64, needed_mib: u64 },
     #[error("the binary is larger than {} bytes", binary::BYTES_MAX)]
     TooLarge,
+    #[error("the download stalled at {progress}")]
+    Stalled { progress: String, source: Box<operations::join::Error> },
     #[error("a server sent an empty part of the binary")]
     EmptyPart,
     #[error("the binary is for {binary}, and this machine is {machine}")]

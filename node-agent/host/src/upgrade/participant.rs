@@ -10,7 +10,7 @@ use async_recursion::async_recursion as boxed;
 use client::error::chain;
 use operations::{
     files::{remove, write_private},
-    upgrade::{Connection, Instruction, Report, State, Target, is_finalized, pending_file},
+    upgrade::{Connection, Instruction, Report, Spec, State, Target, is_finalized, pending_file},
 };
 use tokio::time::{Instant, sleep};
 use tracing::{debug, error, info, warn};
@@ -18,6 +18,7 @@ use tracing::{debug, error, info, warn};
 use super::{
     Error, binary,
     crashes::Crashes,
+    download::Download,
     record::{self, Record, Step},
 };
 use crate::{
@@ -42,6 +43,8 @@ pub async fn participate(supervisor: Supervisor) {
     let roles = supervisor.config().roles();
     let mut participants: Vec<Participant> =
         roles.into_iter().map(|role| Participant::new(&supervisor, role)).collect();
+    // Both roles need the same file, and take turns to advance it.
+    let mut download = None;
     loop {
         // For all roles before any request: those may take long, and need this machine's server.
         for participant in &mut participants {
@@ -49,7 +52,7 @@ pub async fn participate(supervisor: Supervisor) {
         }
         let mut is_over = true;
         for participant in &mut participants {
-            let followed = Box::pin(participant.follow()).await;
+            let followed = Box::pin(participant.follow(&mut download)).await;
             if let Err(why) = &followed {
                 match why {
                     Error::Server(_) | Error::Cluster(_) => {
@@ -61,6 +64,9 @@ pub async fn participate(supervisor: Supervisor) {
                 }
             }
             is_over &= followed.unwrap_or(false);
+        }
+        if participants.iter().all(|one| one.state() != Some(State::Fetching)) {
+            download = None;
         }
         if is_over && let Err(why) = remove(&pending_file()) {
             warn!(why = chain(&why), "new formats stay switched off");
@@ -155,7 +161,7 @@ impl Participant {
     }
 
     /// Asks for the instruction, takes one step and reports. Returns whether no upgrade is under way.
-    async fn follow(&mut self) -> Result<bool, Error> {
+    async fn follow(&mut self, download: &mut Option<Download>) -> Result<bool, Error> {
         let (config, role) = (self.supervisor.config(), self.role);
         let mut connection = match role {
             Role::Server => Connection::of_server(&config.data_dir(role), config.api_port())?,
@@ -181,7 +187,15 @@ impl Participant {
         }
         let state = self.report_on(&instruction).map(|report| report.state);
         match record::next(state, instruction.target) {
-            Some(Step::Prepare) => self.prepare(&instruction, &mut connection).await?,
+            // The controller must hear from this role before a download occupies the link.
+            Some(Step::Prepare) if instruction.report.is_none() => {
+                self.remember(&instruction, State::Fetching, String::new())
+            }
+            Some(Step::Prepare) => {
+                let prepared = self.prepare(&instruction.spec, &mut connection, download).await;
+                let (state, message) = prepared.unwrap_or_else(|why| (State::Failed, chain(&why)));
+                self.remember(&instruction, state, message);
+            }
             Some(Step::Try) => self.try_new(&instruction).await?,
             Some(Step::Return) => {
                 self.remember(&instruction, State::Returned, String::new());
@@ -204,25 +218,38 @@ impl Participant {
         Ok(is_current && is_over && self.record.is_none())
     }
 
-    async fn prepare(&mut self, instruction: &Instruction, connection: &mut Connection) -> Result<(), Error> {
-        let (spec, fetching) = (&instruction.spec, Report { state: State::Fetching, message: String::new() });
-        // If this is lost among the reports of others, the next poll begins again.
-        connection.report(&spec.id, &fetching).await?;
-        let prepared = async {
-            let new = binary::path(spec)?;
+    /// Downloads one slice of the binary, and checks the binary once it is complete. Returns the state and the message to report.
+    async fn prepare(
+        &self,
+        spec: &Spec,
+        connection: &mut Connection,
+        shared: &mut Option<Download>,
+    ) -> Result<(State, String), Error> {
+        if spec.size_bytes > binary::BYTES_MAX {
+            return Err(Error::TooLarge);
+        }
+        let new = binary::path(spec)?;
+        let mut download = shared.take().filter(|download| download.is_of(spec));
+        if download.is_none() {
             let running = Role::ALL.map(|role| self.supervisor.child(role).binary);
             let kept: Vec<PathBuf> = running.into_iter().chain([new.clone()]).collect();
             binary::make_directory()?;
             binary::remove_except(&kept);
-            binary::fetch(spec, connection).await?;
-            binary::preflight(&new).await
-        };
-        let prepared: Result<String, Error> = prepared.await;
-        match prepared {
-            Ok(_) => self.remember(instruction, State::Prepared, String::new()),
-            Err(why) => self.remember(instruction, State::Failed, chain(&why)),
+            if binary::is_present(spec).await? {
+                binary::check_space(spec.size_bytes, 1)?;
+            } else {
+                binary::check_space(spec.size_bytes, 2)?;
+                download = Some(Download::new(spec, binary::Partial::new("download"))?);
+            }
         }
-        Ok(())
+        if let Some(mut download) = download {
+            if !download.advance(connection).await? {
+                return Ok((State::Fetching, shared.insert(download).progress()));
+            }
+            download.finish().await?;
+        }
+        binary::preflight(&new).await?;
+        Ok((State::Prepared, String::new()))
     }
 
     async fn try_new(&mut self, instruction: &Instruction) -> Result<(), Error> {
