@@ -357,7 +357,9 @@ pub async fn clean_up(options: Options) -> Result<(), Error> {
         serving.await.map_err(|_| Error::Ended("the container runtime"))??;
         removed?;
         network.remove().await.map_err(Error::network)?;
-        let ours = ["run", "runtime", "agent", "agent/volumes"].map(|name| options.data_dir.join(name));
+        // Mounts elsewhere, such as for images, logs or a single volume, are the operator's disks.
+        let ours = ["run", "runtime/sandboxes", "agent/pods", "agent/plugins"]
+            .map(|name| options.data_dir.join(name));
         runtime::remove::leftovers(&ours, &of.cgroup_parent)?;
     }
     for proxy in options.proxies() {
