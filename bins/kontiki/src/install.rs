@@ -120,10 +120,10 @@ pub fn report(config: &Config) -> anyhow::Result<()> {
 /// To move the pods away first, run `kubectl drain`.
 #[derive(Args)]
 pub struct Uninstall {
-    /// Allow this on the last server, which deletes the cluster with its volumes and the backups in the data directory
+    /// Allow this on the last server, which deletes the cluster and the backups in the data directory; volumes also need --delete-volumes
     #[arg(long)]
     delete_cluster: bool,
-    /// Allow the deletion of this node's local persistent volumes
+    /// Allow the deletion of this node's local persistent volumes, including those in the trash
     #[arg(long)]
     delete_volumes: bool,
     /// Go on if the cluster cannot be reached; it then keeps this machine as a Node and as a member

@@ -27,6 +27,10 @@ const IMPORTED: &str = "imported-images";
 const TEMPORARY: &str = ".*.kontiki.tmp";
 /// Directories in `agent` that the operator fills, possibly before the installation.
 const SUPPLIED: [&str; 2] = ["manifests", "seccomp"];
+/// The local persistent volumes in an agent's directory, and their trash and metadata inside that.
+const VOLUMES: &str = "agent/volumes";
+const TRASH: &str = ".trash";
+const RECORDS: &str = ".records";
 /// The files that an agent creates in `pki`.
 const AGENT_KEYS: [&str; 5] = ["ca.crt", "client.crt", "server.crt", "server.key", "client.key"];
 
@@ -152,6 +156,23 @@ pub(crate) fn record_import(images: &Path, name: &Path) -> Result<(), FileError>
     list.and_then(|mut list| writeln!(list, "{}", name.display())).map_err(failed("write", path))
 }
 
+/// The local persistent volumes that clearing an agent's directory would delete, including those in the trash.
+pub(crate) fn volumes(agent_dir: &Path) -> Result<Vec<PathBuf>, FileError> {
+    let (dir, mut found) = (agent_dir.join(VOLUMES), Vec::new());
+    for parent in [dir.clone(), dir.join(TRASH)] {
+        match removable_entries(&parent) {
+            Err(why) if why.kind() == io::ErrorKind::NotFound => {}
+            entries => found.extend(entries.map_err(failed("read", parent))?),
+        }
+    }
+    found.retain(|path| {
+        let name = path.file_name().unwrap_or_default();
+        name.to_string_lossy().starts_with("pvc-") || dir.join(RECORDS).join(name).exists()
+    });
+    found.sort();
+    Ok(found)
+}
+
 /// Deletes a role's files. The directory itself is deleted only if it is then empty, and neither a symlink nor a mount point.
 pub(crate) fn clear(config: &Config, role: Role) -> Result<(), Error> {
     let dir = config.data_dir(role);
@@ -192,15 +213,22 @@ fn remove_files(dir: &Path, is_ours: impl Fn(&str) -> bool) -> Result<(), Error>
     Ok(())
 }
 
-/// Deletes `agent`, except the operator's files in [`SUPPLIED`]. A disk at `volumes` is emptied, and stays mounted.
+/// Deletes `agent`, except the operator's files in [`SUPPLIED`] and in `volumes`. A disk at `volumes` stays mounted.
 fn clear_agent_state(dir: &Path) -> Result<(), Error> {
     let resolved = files::resolve(dir);
     let mounts = runtime::remove::mounts_inside(&resolved).map_err(failed("list the mounts in", dir))?;
     if let Some(mount) = mounts.into_iter().rfind(|mount| *mount != resolved.join("volumes")) {
         return Err(Error::Mounted(mount));
     }
-    removable_entries(dir).map_err(failed("read", dir))?.iter().try_for_each(|entry| remove(entry))?;
-    for name in SUPPLIED {
+    let mut entries = removable_entries(dir).map_err(failed("read", dir))?;
+    let disk = dir.join("volumes");
+    if !disk.is_symlink() {
+        entries.retain(|entry| *entry != disk);
+        entries.extend(volumes(dir.parent().unwrap_or(dir))?);
+        entries.extend([TRASH, RECORDS].map(|name| disk.join(name)));
+    }
+    entries.iter().try_for_each(|entry| remove(entry))?;
+    for name in SUPPLIED.into_iter().chain(["volumes/lost+found", "volumes"]) {
         let _ = fs::remove_dir(dir.join(name));
     }
     let _ = fs::remove_dir(dir);
@@ -332,5 +360,19 @@ mod tests {
             assert_eq!(["", file, "store"].map(|name| dir.path().join(name).exists()), [stays, stays, false]);
             assert!(!dir.path().join("pki/ca.key").exists());
         }
+    }
+
+    #[test]
+    fn only_the_listed_volumes_are_deleted_from_their_disk() {
+        let root = tempfile::tempdir().unwrap();
+        let disk = root.path().join(VOLUMES);
+        claim_for_agent(&config(root.path())).unwrap();
+        create(&disk, &["pvc-1/rows", ".trash/pvc-2/rows", "named/rows", ".records/named", "photos/1.jpg"]);
+        assert_eq!(
+            volumes(root.path()).unwrap(),
+            [".trash/pvc-2", "named", "pvc-1"].map(|name| disk.join(name))
+        );
+        clear(&config(root.path()), Role::Agent).unwrap();
+        assert_eq!(removable_entries(&disk).unwrap(), [disk.join("photos")]);
     }
 }

@@ -23,8 +23,6 @@ use crate::{
 
 /// In a server's data directory: it is no member any more.
 pub const LEFT: &str = "left";
-/// In an agent's data directory: the local persistent volumes.
-const VOLUMES: &str = "agent/volumes";
 /// Longest wait for this machine's server to list the members, and for a connection to another.
 const ASK_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -39,9 +37,11 @@ pub enum Refusal {
     )]
     NoSystemd,
     #[error(
-        "{0} holds local persistent volumes, of which there is no other copy. To delete them, add --delete-volumes"
+        "this node holds local persistent volumes, of which there is no other copy:\n  {}\nTo delete them, add --delete-volumes. To keep \
+         them and rejoin a server to its cluster, run `kontiki reset-server` instead",
+        .0.iter().map(|path| path.to_string_lossy()).collect::<Vec<_>>().join("\n  ")
     )]
-    Volumes(PathBuf),
+    Volumes(Vec<PathBuf>),
     #[error("no server can be reached. To remove this machine anyway, add --force")]
     NoServer,
     #[error("{}\nIf the cluster is gone, add --force.", chain(.0))]
@@ -81,7 +81,7 @@ pub enum QuorumError {
 /// The losses that the operator accepts.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Consent {
-    /// The last server may go, with all data of the cluster.
+    /// The last server may go, with the store of the cluster.
     pub delete_cluster: bool,
     /// The local persistent volumes of this node may go.
     pub delete_volumes: bool,
@@ -128,10 +128,7 @@ pub async fn uninstall(consent: Consent, progress: &(dyn Fn(&str) + Sync)) -> Re
     } else {
         Departure::None
     };
-    let volumes = agent_dir.join(VOLUMES);
-    if has_entries(&volumes) && !consent.delete_volumes && departure != Departure::DeleteCluster {
-        return Err(Refusal::Volumes(volumes).into());
-    }
+    volumes_to_delete(&agent_dir, consent)?;
 
     if let Some(options) = agent::last_options(&agent_dir)? {
         let name = options.name.clone();
@@ -176,8 +173,22 @@ pub async fn uninstall(consent: Consent, progress: &(dyn Fn(&str) + Sync)) -> Re
         progress("removing containers and networks");
         agent::clean_up(options).await?;
     }
+    // A volume may have been created since the first check.
+    for volume in volumes_to_delete(&agent_dir, consent)? {
+        progress(&format!("deleting the volume {}", volume.display()));
+    }
     progress("deleting data, configuration and binary");
     remove_files(&config, &unit, progress)
+}
+
+/// Fails if the node has volumes and the operator has not agreed to their deletion.
+fn volumes_to_delete(agent_dir: &Path, consent: Consent) -> Result<Vec<PathBuf>, Error> {
+    let volumes = data_dir::volumes(agent_dir)?;
+    if volumes.is_empty() || consent.delete_volumes {
+        Ok(volumes)
+    } else {
+        Err(Refusal::Volumes(volumes).into())
+    }
 }
 
 /// The options of a node that may have left something in the kernel.
@@ -300,5 +311,18 @@ mod tests {
                 members.map(|(others, reachable)| Quorum { others, reachable }).ok_or(QuorumError::Timeout);
             assert_eq!(decide(quorum, consent).ok(), departure, "{members:?} {consent:?}");
         }
+    }
+
+    #[test]
+    fn no_other_flag_implies_the_deletion_of_volumes() {
+        let dir = tempfile::tempdir().unwrap();
+        let delete = |delete_volumes| {
+            volumes_to_delete(dir.path(), Consent { delete_cluster: true, force: true, delete_volumes })
+        };
+        fs::create_dir_all(dir.path().join("agent/volumes/.trash")).unwrap();
+        assert!(delete(false).unwrap().is_empty());
+        fs::create_dir(dir.path().join("agent/volumes/pvc-1")).unwrap();
+        assert!(delete(false).unwrap_err().to_string().contains("pvc-1"));
+        assert_eq!(delete(true).unwrap().len(), 1);
     }
 }
