@@ -13,7 +13,7 @@ pub struct Down {
     /// Directory of the cluster
     #[arg(long, value_name = "DIR", default_value = ".kontiki", env = "KONTIKI_DATA_DIR")]
     data_dir: PathBuf,
-    /// Also delete the data directory
+    /// Also delete the cluster's store, keys, backups and volumes; other files in the directory stay
     #[arg(long)]
     delete_data: bool,
     /// Print only errors

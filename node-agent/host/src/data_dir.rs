@@ -179,13 +179,42 @@ pub(crate) fn clear(config: &Config, role: Role) -> Result<(), Error> {
     if !is_claimed(&dir, role) {
         return Ok(());
     }
+    clear_claimed(config, role)
+}
+
+/// Deletes the files of a server that `kontiki up` started, except the shared keys.
+pub(crate) fn clear_local_server(dir: &Path) -> Result<(), Error> {
+    clear_local(dir, "data-dir", Role::Server)
+}
+
+/// Deletes the files of an agent that `kontiki up` started.
+pub(crate) fn clear_local_agent(dir: &Path) -> Result<(), Error> {
+    remove_named(&dir.join("pki"), &AGENT_KEYS)?;
+    clear_local(dir, "agent-data-dir", Role::Agent)
+}
+
+fn clear_local(dir: &Path, key: &str, role: Role) -> Result<(), Error> {
+    let mut config = Config::default();
+    config.set(key, dir.join("data").display().to_string());
+    clear_claimed(&config, role)
+}
+
+/// Deletes the archives that were copied to `images` in a directory.
+pub(crate) fn clear_imports(dir: &Path) -> Result<(), Error> {
+    let list = fs::read_to_string(dir.join(IMPORTED)).unwrap_or_default();
+    remove_named(&dir.join("images"), &list.lines().collect::<Vec<_>>())?;
+    remove(&dir.join(IMPORTED))
+}
+
+/// Deletes these files from a directory if it exists, and the directory if it is then empty.
+pub(crate) fn remove_named(dir: &Path, names: &[&str]) -> Result<(), Error> {
+    if dir.is_dir() { remove_files(dir, |name| names.contains(&name)) } else { Ok(()) }
+}
+
+fn clear_claimed(config: &Config, role: Role) -> Result<(), Error> {
+    let dir = config.data_dir(role);
     if role == Role::Agent {
-        let (images, list) = (dir.join("images"), fs::read_to_string(dir.join(IMPORTED)).unwrap_or_default());
-        for name in list.lines().filter_map(|line| Path::new(line).file_name()) {
-            durable_file::remove_leftovers(&images.join(name));
-            remove(&images.join(name))?;
-        }
-        let _ = fs::remove_dir(images);
+        clear_imports(&dir)?;
     }
     let keys: &[&str] = if role == Role::Agent { &AGENT_KEYS } else { &Pki::FILES };
     for path in reserved(config, role)? {

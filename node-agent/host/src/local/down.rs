@@ -3,8 +3,12 @@
 use std::path::Path;
 
 use super::{Error, machine, plan, process, state::Layout};
+use crate::data_dir;
 use async_recursion::async_recursion as boxed;
-use operations::files::failed;
+use operations::{files::failed, pki::Pki};
+
+/// The files in the directory of each process.
+const PROCESS_FILES: [&str; 3] = ["config.json", "log", "pid"];
 
 /// Takes the cluster down, and returns how many processes it stopped. That parts of it, or all, do not run is no error.
 #[boxed]
@@ -42,10 +46,48 @@ pub async fn down(data_dir: &Path, delete: bool, progress: &(dyn Fn(&str) + Sync
         machine::remove(segment, &cluster.agents)?;
     }
     if delete {
-        let root = layout.root();
-        std::fs::remove_dir_all(root).map_err(failed("delete", root))?;
+        delete_data(&layout, &cluster, progress)?;
     }
     Ok(ended)
+}
+
+/// Deletes the files that Kontiki created (invariant D1). `cluster.json` goes last, so an interrupted run can be repeated.
+fn delete_data(
+    layout: &Layout,
+    cluster: &plan::Cluster,
+    progress: &dyn Fn(&str),
+) -> Result<(), data_dir::Error> {
+    let root = layout.root();
+    for dir in cluster.agents.iter().map(|agent| layout.agent(&agent.name)) {
+        for volume in data_dir::volumes(&dir.join("data"))? {
+            progress(&format!("deleting the volume {}", volume.display()));
+        }
+        data_dir::clear_local_agent(&dir)?;
+        data_dir::remove_named(&dir, &PROCESS_FILES)?;
+    }
+    for dir in cluster.servers.iter().map(|server| layout.server(&server.name)) {
+        data_dir::clear_local_server(&dir)?;
+        data_dir::remove_named(&dir, &PROCESS_FILES)?;
+    }
+    if cluster.simulated_nodes > 0 {
+        data_dir::remove_named(&layout.simulated(), &PROCESS_FILES)?;
+    }
+    if !cluster.has_supplied_keys {
+        data_dir::remove_named(&layout.pki(), &Pki::FILES)?;
+    }
+    if layout.registries().is_symlink() {
+        data_dir::remove(&layout.registries())?;
+    }
+    data_dir::clear_imports(root)?;
+    data_dir::remove(&layout.kubeconfig())?;
+    data_dir::remove(&layout.cluster_file())?;
+    for dir in [root.join("agents"), root.join("servers"), root.to_owned()] {
+        data_dir::remove_named(&dir, &[])?;
+    }
+    if std::fs::read_dir(root).is_ok_and(|mut entries| entries.next().is_some()) {
+        progress(&format!("{} holds other files, which are left as they are", root.display()));
+    }
+    Ok(())
 }
 
 /// Removes what an agent left in the kernel. It runs in a process of its own, because it must enter the agent's network

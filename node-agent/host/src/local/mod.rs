@@ -48,6 +48,10 @@ pub enum Error {
     Format(#[from] kontiki::data_format::UnsupportedFormat),
     #[error(transparent)]
     File(#[from] kontiki::FileError),
+    #[error(transparent)]
+    DataDir(#[from] crate::data_dir::Error),
+    #[error("{0} exists, and a new cluster would overwrite it: move it, or choose another --data-dir")]
+    NameTaken(PathBuf),
     #[error("{path} cannot be understood: {why}", path = path.display())]
     State { path: PathBuf, why: String },
     #[error("there is no cluster in {dir}; `kontiki up --data-dir {dir}` starts one", dir = dir.display())]

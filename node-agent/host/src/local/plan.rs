@@ -44,6 +44,9 @@ pub struct Cluster {
     /// How many simulated nodes it has besides.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub simulated_nodes: u32,
+    /// Whether the keys existed before the cluster, and so are not deleted with it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_supplied_keys: bool,
 }
 
 fn is_zero(number: &u32) -> bool {
@@ -327,6 +330,7 @@ pub fn cluster(
         segment,
         shared_port,
         console_port: None,
+        has_supplied_keys: false,
         servers: planned_servers,
         agents: planned_agents,
         simulated_nodes: 0,

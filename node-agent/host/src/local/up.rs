@@ -121,6 +121,10 @@ pub async fn up(request: Request, progress: &(dyn Fn(&str) + Sync)) -> Result<St
 }
 
 fn create(layout: &Layout, request: &Request, progress: &dyn Fn(&str)) -> Result<Cluster, Error> {
+    if std::fs::metadata(layout.kubeconfig()).is_ok_and(|file| file.len() > 0) {
+        return Err(Error::NameTaken(layout.kubeconfig()));
+    }
+    let has_supplied_keys = layout.pki().join("ca.crt").exists();
     let servers = request.servers.unwrap_or(1);
     let simulated_nodes = request.simulated_nodes.unwrap_or(0);
     let mut agents = request.agents.unwrap_or(u16::from(simulated_nodes == 0));
@@ -132,7 +136,12 @@ fn create(layout: &Layout, request: &Request, progress: &dyn Fn(&str)) -> Result
     let ranges = request.ranges.for_nodes(simulated_nodes.saturating_add(agents.into()), &offer.routed)?;
     let cluster = plan::cluster(servers, agents, request.isolated, ranges, &offer)?;
     cluster.check_room_for(simulated_nodes)?;
-    let cluster = Cluster { simulated_nodes, console_port: machine::console_port(&offer.ports), ..cluster };
+    let cluster = Cluster {
+        simulated_nodes,
+        has_supplied_keys,
+        console_port: machine::console_port(&offer.ports),
+        ..cluster
+    };
     state::make_dir(layout.root())?;
     Pki::open(&layout.pki())?;
     layout.write(&cluster)?;
@@ -283,7 +292,11 @@ fn copy_images(layout: &Layout, images: &[PathBuf]) -> Result<(), Error> {
         let Some(name) = image.file_name() else {
             return Err(Error::NoArchive(image.clone()));
         };
-        std::fs::copy(image, layout.images().join(name)).map_err(failed("copy", image))?;
+        crate::data_dir::record_import(&layout.images(), name.as_ref())?;
+        durable_file::Options::new()
+            .no_sync()
+            .copy(image, &layout.images().join(name))
+            .map_err(failed("copy", image))?;
     }
     Ok(())
 }
