@@ -1,5 +1,6 @@
-//! `kontiki install` and `kontiki uninstall`
+//! `kontiki install`, `reset-server` and `uninstall`
 
+use anyhow::Context as _;
 use clap::Args;
 use host::{
     config::{self, Config, Role},
@@ -112,6 +113,33 @@ pub fn report(config: &Config) -> anyhow::Result<()> {
     println!("  sudo kontiki token create            # a node");
     println!("  sudo kontiki token create --server   # a server; three survive the loss of one");
     Ok(())
+}
+
+/// Rejoin this machine's server to its cluster as a new member; the node, its pods and its volumes stay.
+///
+/// Use it on a server whose data is lost or outdated, such as after a restore on another server. The old store and keys are moved to
+/// store-before-TIME in the data directory.
+#[derive(Args)]
+pub struct ResetServer {
+    /// Address of a healthy server
+    #[arg(long, value_name = "ADDRESS")]
+    join: String,
+    /// Token from `kontiki token create --server` on that server
+    #[arg(long, env = "KONTIKI_TOKEN", hide_env_values = true)]
+    token: String,
+}
+
+impl ResetServer {
+    pub fn run(self) -> anyhow::Result<()> {
+        install::require_root()?;
+        let _lock = Lock::take("install")?;
+        let invitation = operations::join::Invitation { address: self.join, token: self.token.parse()? };
+        let progress = |step: &str| println!("{step}");
+        let config = program::block_on(install::reset_server(&invitation, &progress))??;
+        program::block_on(install::start(&config, &progress))?
+            .context("the server was reset, and keeps trying to join")?;
+        report(&config)
+    }
 }
 
 /// Remove this machine from its cluster, and Kontiki from this machine.

@@ -60,7 +60,7 @@ impl Leave {
             if is_own {
                 operations::files::write_private(&dir.join(install::LEFT), b"")?;
                 println!(
-                    "{} still holds the keys and the data of the cluster: delete it, or run `kontiki uninstall`",
+                    "{} still holds the keys and the data of the cluster: delete it, or run `kontiki reset-server` to rejoin",
                     dir.display()
                 );
             }

@@ -72,6 +72,7 @@ enum Command {
     Rollback(history::Rollback),
     Logs(logs::Logs),
     Install(install::Install),
+    ResetServer(install::ResetServer),
     Uninstall(install::Uninstall),
     #[command(subcommand)]
     Config(config::Config),
@@ -143,6 +144,7 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Logs(logs) => logs.run(),
         Command::Console(console) => console.run(),
         Command::Install(install) => install.run(),
+        Command::ResetServer(reset) => reset.run(),
         Command::Uninstall(uninstall) => uninstall.run(),
         Command::Config(config) => config.run(),
         Command::Run(service) => service.run(),

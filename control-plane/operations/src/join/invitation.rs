@@ -42,12 +42,17 @@ pub(super) struct Session {
 }
 
 impl Invitation {
+    /// The address as `HOST:PORT`.
+    pub fn server(&self) -> String {
+        host_and_port(&self.address)
+    }
+
     /// Reads what the cluster says about itself.
     pub(super) async fn accept(&self) -> Result<(Session, Settings), Error> {
         let pinned = self.token.authority.clone();
         let trust = Trust::custom(move |presented| pinning::verify(&pinned, presented));
         let http = crate::http::Client::with_token(self.token.bearer(), trust);
-        let session = Session { http, servers: vec![host_and_port(&self.address)] };
+        let session = Session { http, servers: vec![self.server()] };
         // A server that has just started knows neither the roles nor the ConfigMap yet.
         let is_early = |why: &crate::http::Error| why.is_transient() || why.is(403) || why.is(404);
         let read = |api: Client| async move { api.get(cluster_info::NAMESPACE, cluster_info::NAME).await };
@@ -61,7 +66,7 @@ impl Invitation {
     /// The address from which this machine reaches the cluster. `flag` is how people say it if this does not find it.
     pub(super) async fn own_address(&self, settings: &Settings, flag: &'static str) -> Result<IpAddr, Error> {
         let source = |server: SocketAddr| address::source_towards(server.ip());
-        let named = tokio::net::lookup_host(host_and_port(&self.address)).await;
+        let named = tokio::net::lookup_host(self.server()).await;
         let mut sources =
             named.into_iter().flatten().chain(settings.servers.iter().copied()).filter_map(source);
         let found = sources.find(|own| !own.is_loopback() && Some(*own) != settings.virtual_ip);

@@ -104,7 +104,7 @@ impl apiserver::membership::Membership for Members {
         let (cluster, _) = self.as_known_here().await?;
         let found = self.members().await?.into_iter().find(|one| identity(cluster, one.id) == member);
         let Some(pb::Member { id, name, peer_ur_ls, .. }) = found else {
-            let why = "that server is not a member of this cluster: empty its data directory and join again";
+            let why = "that server is not a member of this cluster: run `kontiki reset-server` on it";
             return Err(Status::failure(Reason::NotFound, why));
         };
         let former = peer_ur_ls.concat();

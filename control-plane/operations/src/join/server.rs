@@ -229,6 +229,36 @@ async fn join(mut options: ServerOptions, invitation: &Invitation) -> Result<Joi
     Ok(joined)
 }
 
+/// Checks that the cluster serves requests, and that the token admits a server. Changes nothing.
+#[boxed]
+pub async fn check_invitation(invitation: &Invitation) -> Result<(), Error> {
+    let (session, _) = invitation.accept().await?;
+    // A request without a name is authorized first, and then rejected as invalid.
+    match session.ask::<serde_json::Value>(Method::POST, PATH).await {
+        Err(why) if why.is(403) => Err(Error::NodeToken),
+        Err(why) if !why.is(400) => Err(why.into()),
+        Ok(_) | Err(_) => Ok(()),
+    }
+}
+
+/// Removes this machine's old member through another server, so that its name is free. Returns whether it did.
+///
+/// A token cannot remove members. If the keys in `data_dir` are lost or outdated, the join explains how to remove the member by hand.
+#[boxed]
+pub async fn remove_own_member(data_dir: &Path, name: &str, invitation: &Invitation) -> Result<bool, Error> {
+    let Ok(admin) = Admin::at(&data_dir.join("pki"), invitation.server(), "kontiki-reset-server") else {
+        return Ok(false);
+    };
+    let Ok(Servers { servers, .. }) = admin.ask::<Servers>(Method::GET, PATH).await else { return Ok(false) };
+    // After a restore or on a cloned disk, the name may belong to another machine.
+    let is_here = |server: &Listed| socket_address(&server.peer_url).is_some_and(|peer| is_local(peer.ip()));
+    let is_member = servers.iter().any(|server| server.name == name && is_here(server));
+    if is_member {
+        admin.ask::<Removed>(Method::DELETE, &membership::path(name, None)).await?;
+    }
+    Ok(is_member)
+}
+
 /// Removes a server from its cluster, through the one that runs from this directory: that one itself, or another by
 /// its name. Returns the name. A server that is removed ends within seconds.
 #[boxed]

@@ -83,6 +83,10 @@ async fn a_token_lets_nodes_in_and_nothing_else() {
         ..ServerOptions::in_dir(&cluster.dir.path().join("3"))
     };
     assert_says(server::prepare(as_server, cluster.invitation(&token)).await, "this token is for nodes");
+    assert_says(
+        server::check_invitation(&cluster.invitation(&token).unwrap()).await,
+        "this token is for nodes",
+    );
     let (session, _) = cluster.invitation(&token).unwrap().accept().await.unwrap();
     let secrets = session.call(|api| async move { api.list::<Secret>("", "").await }).await;
     assert!(secrets.unwrap_err().is(403));
@@ -94,6 +98,7 @@ async fn a_token_lets_nodes_in_and_nothing_else() {
     let expired = cluster.tokens.create(Role::Node, Some(SignedDuration::from_secs(-1)), "").await.unwrap();
     assert_says(cluster.join(4, "n4", &expired).await, "has expired or was deleted");
     let other = cluster.token(Role::Server).await;
+    server::check_invitation(&cluster.invitation(&other).unwrap()).await.unwrap();
     cluster.tokens.delete(token.id()).await.unwrap();
     let listed = cluster.tokens.list().await.unwrap();
     assert_eq!(

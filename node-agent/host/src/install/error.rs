@@ -43,8 +43,18 @@ pub enum Error {
     Preflight(Vec<Obstacle>),
     #[error("{file} sets `{key}` too, and would win: change it there")]
     Overridden { key: String, file: PathBuf },
-    #[error("this machine is the first server of a cluster; to join another, run `kontiki uninstall` first")]
+    #[error(
+        "this machine is the first server of a cluster: to rejoin it, run `kontiki reset-server`; to join another, run `kontiki uninstall` first"
+    )]
     FirstServer,
+    #[error(
+        "this machine has no service from `kontiki install`: stop the server, move its data directory away, and start it with --join and --token"
+    )]
+    ResetByHand,
+    #[error(
+        "the cluster does not answer without this server, so its data was left in place: give --join the address of another server"
+    )]
+    ServerNeeded(#[source] Box<operations::join::Error>),
     #[error("--{given} needs --{missing}; `kontiki token create` on a server prints the whole command")]
     MissingFlag { given: &'static str, missing: &'static str },
     #[error(

@@ -6,6 +6,7 @@ mod error;
 mod kubeconfig;
 mod libraries;
 mod machine;
+mod reset;
 mod uninstall;
 
 use std::{
@@ -28,6 +29,7 @@ use operations::{
     files::{failed, write_private},
     join::{Admin, Token},
 };
+pub use reset::reset_server;
 use serde_json::json;
 pub use uninstall::{Consent, LEFT, QuorumError, Refusal, uninstall};
 

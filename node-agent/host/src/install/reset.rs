@@ -1,0 +1,137 @@
+//! `kontiki reset-server`: joins this machine's server to its cluster as a new member. The node, its pods and its volumes stay.
+//!
+//! The old state is moved, not deleted. The address and the token are saved first, so an interrupted reset never looks like the
+//! first start of a new cluster (invariant D2), and can be repeated.
+
+use std::path::{Path, PathBuf};
+
+use async_recursion::async_recursion as boxed;
+use k8s_openapi::api::core::v1::Node;
+use kontiki::{FileError, agent};
+use operations::{
+    files::{self, failed},
+    http,
+    join::{Invitation, server},
+    pki::Pki,
+};
+use serde_json::Value;
+
+use super::{Error, LEFT, edited, is_running, preview, start_in_background, stop};
+use crate::{
+    config::{self, Config, Role},
+    service,
+};
+
+/// Sets the server's state aside and configures it to join. The caller starts the service with the returned configuration.
+#[boxed]
+pub async fn reset_server(
+    invitation: &Invitation,
+    progress: &(dyn Fn(&str) + Sync),
+) -> Result<Config, Error> {
+    kontiki::install_crypto();
+    let before = Config::installed()?
+        .filter(|_| Path::new("/run/systemd/system").exists())
+        .ok_or(Error::ResetByHand)?;
+    if !before.has(Role::Server) {
+        return Err(config::Error::OnlyNode.into());
+    }
+    let (dir, node) = (before.data_dir(Role::Server), agent::last_options(&before.data_dir(Role::Agent))?);
+    let settings =
+        settings(invitation, node.as_ref().map_or_else(|| before.name(), |node| node.name.clone()));
+    let config = preview(&settings)?;
+    progress(&format!("checking the cluster at {}", invitation.server()));
+    server::check_invitation(invitation).await?;
+    let stale_node = match node {
+        Some(node) if !is_registered(&node, invitation).await? => Some(node),
+        Some(_) | None => None,
+    };
+    // While it still runs: in a cluster of two, the removal needs its vote.
+    if server::remove_own_member(&dir, &before.name(), invitation).await? {
+        progress(&format!("removed the old member {}", before.name()));
+    }
+    progress("stopping the service; pods keep running");
+    let was_running = is_running();
+    stop()?;
+    let reset = async {
+        server::check_invitation(invitation).await.map_err(|why| Error::ServerNeeded(Box::new(why)))?;
+        files::write_private(config::FILE.as_ref(), edited(&settings)?.as_bytes())?;
+        let kept = set_aside(&dir)?;
+        if kept.exists() {
+            progress(&format!(
+                "the old store and keys are in {}; delete it when all is well",
+                kept.display()
+            ));
+        }
+        if let Some(node) = stale_node {
+            // The key stays, so the cluster recognizes the machine when it joins through its own server.
+            progress(&format!("the node {} registers again", node.name));
+            files::remove(&node.server_certificate)?;
+            files::remove(&node.data_dir.join("joined.json"))?;
+        }
+        Ok::<(), Error>(())
+    };
+    let reset = reset.await;
+    if reset.is_err() && was_running {
+        start_in_background()?;
+    }
+    reset.map(|()| config)
+}
+
+fn settings(invitation: &Invitation, name: String) -> Config {
+    let mut settings = Config::default();
+    settings.set("join", invitation.address.as_str());
+    settings.set("token", invitation.token.to_string());
+    settings.set("server", true);
+    settings.set("name", name);
+    settings.set("peer", Value::Null);
+    settings
+}
+
+/// Whether the cluster has this node and accepts its certificate. Fails if the node belongs to another cluster.
+async fn is_registered(node: &agent::Options, invitation: &Invitation) -> Result<bool, Error> {
+    let Ok(client) = service::node_client(node) else { return Ok(false) };
+    let api = client.objects(&invitation.server()).await.map_err(|why| match why {
+        http::Error::Untrusted { .. } => Error::OtherCluster,
+        why => Error::Cluster(why.into()),
+    })?;
+    Ok(api.get::<Node>("", &node.name).await.is_ok())
+}
+
+/// Moves the membership, the keys and the store to a new directory, which it returns. Backups and the operator's files stay.
+fn set_aside(dir: &Path) -> Result<PathBuf, FileError> {
+    let kept = dir.join(format!("store-before-{}", jiff::Timestamp::now().strftime("%Y%m%dT%H%M%S%.3fZ")));
+    // Keys behind a symlink are the operator's.
+    let keys =
+        Pki::FILES.iter().filter(|_| !dir.join("pki").is_symlink()).map(|name| Path::new("pki").join(name));
+    // Between the first move and the last, the server neither starts nor joins.
+    for name in
+        ["joined.json", LEFT].map(PathBuf::from).into_iter().chain(keys).chain([PathBuf::from("store")])
+    {
+        let from = dir.join(&name);
+        if from.exists() {
+            files::make_dir(&kept.join("pki"))?;
+            durable_file::rename(&from, &kept.join(name)).map_err(failed("move", &from))?;
+        }
+    }
+    Ok(kept)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reset_moves_the_servers_state_and_deletes_nothing() {
+        let dir = tempfile::tempdir().unwrap();
+        let moved =
+            ["joined.json", LEFT, "store/raft/log", "store/superseded", "pki/ca.crt", "pki/backup.key"];
+        let untouched = ["backups/1.backup", "pki/company.key", "audit/audit.log"];
+        for name in moved.iter().chain(&untouched) {
+            files::write_private(&dir.path().join(name), b"").unwrap();
+        }
+        let kept = set_aside(dir.path()).unwrap();
+        set_aside(dir.path()).unwrap();
+        assert!(moved.iter().all(|name| kept.join(name).exists() && !dir.path().join(name).exists()));
+        assert!(untouched.iter().all(|name| dir.path().join(name).exists()));
+    }
+}
