@@ -40,7 +40,13 @@ impl Status {
         let status = program::block_on(local::status(&dir))??;
         match self.output {
             Output::Json => println!("{}", serde_json::to_string_pretty(&status)?),
-            Output::Table => table(&status),
+            Output::Table => {
+                table(&status);
+                let mut details = program::block_on(status::of_local(&dir))??;
+                details.roles.retain(|process| process.problem.is_some());
+                summary(&details);
+                println!("\nexport KUBECONFIG={}", status.kubeconfig.display());
+            }
         }
         Ok(())
     }
@@ -101,6 +107,9 @@ fn summary(status: &status::Status) {
         let first = if nodes.len() >= status::NODES_MAX { "the first " } else { "" };
         let names = if down.is_empty() { String::new() } else { format!("; not ready: {}", down.join(", ")) };
         println!("Nodes:        {} of {first}{} ready{names}", nodes.len() - down.len(), nodes.len());
+        for node in nodes.iter().filter(|node| !node.pressures.is_empty()) {
+            println!("Pressure:     {} has {}, and evicts pods", node.name, node.pressures.join(" and "));
+        }
         for node in nodes.iter().filter(|node| !node.missing_volumes.is_empty()) {
             println!("Volumes:      data is missing on {}; run `kontiki doctor`", node.name);
         }
@@ -150,5 +159,4 @@ fn table(status: &local::Status) {
         [] => println!("\nNo server answers at {}", status.url),
         names => println!("\n{} is answered by {}", status.url, names.join(", ")),
     }
-    println!("\nexport KUBECONFIG={}", status.kubeconfig.display());
 }

@@ -1,6 +1,7 @@
 //! `kontiki status` on a server or a node: what answers now. Every server is asked itself, and nothing needs a working API.
 
 use std::{
+    collections::BTreeMap,
     net::{IpAddr, SocketAddr},
     path::Path,
     time::Duration,
@@ -25,6 +26,7 @@ use tokio::{net::TcpStream, time::timeout};
 
 use crate::{
     config::{Config, Role},
+    local::{self, plan, process, state::Layout},
     service::{self, ProbeError},
 };
 
@@ -41,7 +43,7 @@ pub const NODES_MAX: usize = 500;
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Status {
-    /// The processes of an installed machine.
+    /// The processes of an installed machine, or of a cluster that `up` started.
     pub roles: Vec<Process>,
     /// The address of a server that is ready; `None` if there is none.
     pub api: Option<String>,
@@ -147,6 +149,31 @@ pub async fn of_server(data_dir: &Path, port: Option<u16>) -> Status {
     survey(access, Some(data_dir)).await
 }
 
+/// Looks at a cluster that `up` started.
+#[boxed]
+pub async fn of_local(data_dir: &Path) -> Result<Status, local::Error> {
+    let layout = Layout::new(data_dir);
+    let cluster = layout.read()?;
+    let servers = cluster.servers.iter().map(|server| (Role::Server, layout.server(&server.name)));
+    let agents = cluster.agents.iter().map(|agent| (Role::Agent, layout.agent(&agent.name)));
+    let roles = servers.chain(agents).map(|(role, dir)| local_process(role, &dir)).collect();
+    let data_dirs = cluster.servers.iter().map(|server| layout.server(&server.name).join("data"));
+    let newest_backup = data_dirs.max_by_key(|dir| Some(backup::status(dir).ok()??.last?.unix_ms));
+    Ok(Status { roles, ..survey(Access::of_local(&layout, &cluster), newest_backup.as_deref()).await })
+}
+
+fn local_process(role: Role, dir: &Path) -> Process {
+    let pid = process::running(dir);
+    let problem = pid.is_none().then(|| {
+        let (name, log) = (dir.file_name().unwrap_or_default().to_string_lossy(), process::log_tail(dir));
+        format!(
+            "the {role} {name} is not running; its log ends with: {}",
+            log.lines().next_back().unwrap_or_default()
+        )
+    });
+    Process { role, pid, problem }
+}
+
 /// How long ago a backup was made, such as `3h12m ago`.
 pub fn age(made: &backup::Made) -> String {
     let minutes = now_unix_ms().saturating_sub(made.unix_ms) / 60_000;
@@ -234,6 +261,8 @@ pub(crate) struct Access {
     known: Vec<String>,
     /// The port of this machine's server. With one, the client is an administrator; without, a node.
     own_port: Option<u16>,
+    /// The API ports of the servers that `up` started, by peer URL.
+    local_ports: BTreeMap<String, u16>,
 }
 
 impl Access {
@@ -243,7 +272,12 @@ impl Access {
             Self::of_server(&config.data_dir(Role::Server), config.api_port())?
         } else {
             let options = service::node_options(config)?;
-            Self { client: service::node_client(&options)?, known: Vec::new(), own_port: None }
+            Self {
+                client: service::node_client(&options)?,
+                known: Vec::new(),
+                own_port: None,
+                local_ports: BTreeMap::new(),
+            }
         };
         // This machine's server is known by its loopback address already.
         let own = node.as_ref().ok().zip(access.own_port);
@@ -257,11 +291,19 @@ impl Access {
         Ok(access)
     }
 
+    pub(crate) fn of_local(layout: &Layout, cluster: &plan::Cluster) -> Result<Self, ProbeError> {
+        Ok(Self {
+            known: cluster.servers.iter().map(|server| loopback(server.api_port)).collect(),
+            local_ports: cluster.servers.iter().map(|server| (server.peer_url(), server.api_port)).collect(),
+            ..Self::of_server(layout.root(), cluster.api_port())?
+        })
+    }
+
     fn of_server(data_dir: &Path, port: u16) -> Result<Self, ProbeError> {
         let pki = Pki::load(&data_dir.join("pki"))?;
         let tls = pki.client_tls("kontiki-status", &["system:masters"])?;
         let client = Client::new(&tls)?;
-        Ok(Self { client, known: vec![loopback(port)], own_port: Some(port) })
+        Ok(Self { client, known: vec![loopback(port)], own_port: Some(port), local_ports: BTreeMap::new() })
     }
 
     pub(crate) async fn get<T: DeserializeOwned>(&self, address: &str, path: &str) -> Result<T, Error> {
@@ -297,8 +339,9 @@ impl Access {
         Server { state: self.state(&address).await, address, member }
     }
 
-    /// All servers of a cluster have the same API port. A lone one may listen only on loopback, and for no peers.
+    /// Servers on different machines have the same API port. A lone one may listen only on loopback, and for no peers.
     async fn member(&self, member: Listed, port: u16, is_alone: bool) -> Server {
+        let port = self.local_ports.get(&member.peer_url).copied().unwrap_or(port);
         let url = member.peer_url.parse::<Uri>().ok().filter(|_| !is_alone);
         let Some(peer) = url.as_ref().and_then(Uri::authority) else {
             return self.server(loopback(port), Some(member)).await;

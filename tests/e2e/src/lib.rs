@@ -21,6 +21,8 @@ mod full_disk;
 #[cfg(test)]
 mod hosts;
 #[cfg(test)]
+mod local_cluster;
+#[cfg(test)]
 mod refusals;
 #[cfg(test)]
 mod scripts;

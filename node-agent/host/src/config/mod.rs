@@ -242,6 +242,14 @@ pub fn means_local_cluster() -> bool {
     Path::new(LOCAL_DIR).exists() && fs::File::open(FILE).is_err()
 }
 
+/// The directory of the cluster from `up` that a command means, or `None` if it means this machine.
+pub fn find_local_cluster(data_dir: Option<PathBuf>) -> Option<PathBuf> {
+    let installed = Config::installed().ok().flatten().map(|config| config.data_dir(Role::Server));
+    data_dir
+        .or_else(|| means_local_cluster().then(|| LOCAL_DIR.into()))
+        .filter(|dir| Some(dir) != installed.as_ref())
+}
+
 /// The data directory and the API port for a command that talks to a server of this machine: those that are given, else those of the
 /// installed server or of the [local cluster](means_local_cluster).
 pub fn find_server(data_dir: Option<PathBuf>, port: Option<u16>) -> Result<(PathBuf, Option<u16>), Error> {

@@ -10,7 +10,7 @@ use operations::{
 use super::{Finding, JOURNAL, Skip, Subject, Verdict, probe};
 use crate::{
     config::Role,
-    status::{self, Access, Server, State},
+    status::{self, Server, State},
 };
 
 /// Most nodes that get a finding of their own.
@@ -64,7 +64,7 @@ fn server_finding(Server { member, address, state }: &Server) -> Option<Finding>
             "kontiki doctor   # on that server; if it has moved, here: kontiki install --join ADDRESS".to_owned(),
         ),
     };
-    let server = if is_own { "This machine's server".to_owned() } else { format!("The server {name}") };
+    let server = if is_own { format!("This machine's server {name}") } else { format!("The server {name}") };
     Some(Finding::new(format!("{server} {problem}"), remedy))
 }
 
@@ -78,8 +78,12 @@ pub(super) fn nodes(subject: &Subject) -> Result<Verdict, Skip> {
     for node in nodes.iter().filter(|node| subject.config.has(Role::Server) || is_own(&node.name)) {
         let name = &node.name;
         if !node.ready {
-            let remedy =
-                format!("kontiki doctor   # on {name}; if it is gone for good: kubectl delete node {name}");
+            let remedy = match subject.local {
+                Some(_) => JOURNAL.to_owned(),
+                None => format!(
+                    "kontiki doctor   # on {name}; if it is gone for good: kubectl delete node {name}"
+                ),
+            };
             findings.push(Finding::new(format!("The node {name} is not ready"), remedy));
         } else if !node.pressures.is_empty() {
             let problem = format!("The node {name} has {}, and evicts pods", node.pressures.join(" and "));
@@ -131,7 +135,7 @@ pub(super) fn upgrade(subject: &Subject) -> Result<Verdict, Skip> {
 /// A rotation advances only while its command runs.
 pub(super) fn rotation(subject: &Subject) -> Result<Verdict, Skip> {
     subject.has(Role::Server)?;
-    let (api, access) = (subject.api()?, Access::of(&subject.config)?);
+    let (api, access) = (subject.api()?, subject.access()?);
     for key in [Key::Ca, Key::ServiceAccountKey, Key::EncryptionKey] {
         let path = Request { key, may_begin: false, skipped_nodes: Vec::new(), is_urgent: false }.path();
         match probe::wait(access.get::<Overview>(api, &path))? {

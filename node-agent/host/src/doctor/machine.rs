@@ -194,7 +194,7 @@ fn needed_bytes<'a>(size: u64, eviction_thresholds: impl Iterator<Item = &'a str
 }
 
 pub(super) fn disk_speed(subject: &Subject) -> Result<Verdict, Skip> {
-    subject.installed().and(subject.has(Role::Server))?;
+    subject.has_cluster().and(subject.has(Role::Server))?;
     let path = subject.config.data_dir(Role::Server);
     let dir = path.display();
     let median = match median_sync(&path) {
@@ -246,7 +246,7 @@ pub(super) fn ports(subject: &Subject) -> Result<Verdict, Skip> {
 pub(super) fn certificates(subject: &Subject) -> Result<Verdict, Skip> {
     const REJOIN: &str =
         "kontiki install --join ADDRESS --token TOKEN   # with a new token from `kontiki token create`";
-    subject.installed()?;
+    subject.has_cluster()?;
     let (mut files, mut findings) = (Vec::new(), Vec::new());
     if subject.config.has(Role::Server) {
         let dir = subject.config.data_dir(Role::Server).join("pki");
@@ -261,7 +261,8 @@ pub(super) fn certificates(subject: &Subject) -> Result<Verdict, Skip> {
             Err(_) => {}
         }
     }
-    if let Some(node) = &subject.node {
+    // `up` issues the certificates of its nodes at every start.
+    if let (Some(node), None) = (&subject.node, &subject.local) {
         let (ca, serving) = (node.ca.display(), node.server_certificate.display());
         files.extend([
             (node.ca.clone(), format!("scp SERVER:{}/pki/ca.crt {ca} && {RESTART}", config::SERVER_DIR)),
@@ -297,6 +298,9 @@ pub(super) fn certificates(subject: &Subject) -> Result<Verdict, Skip> {
 }
 
 pub(super) fn service(subject: &Subject) -> Result<Verdict, Skip> {
+    if let Some(local) = &subject.local {
+        return Ok(local.processes(subject.status()?));
+    }
     subject.installed()?;
     let mut findings = Vec::new();
     // Another service manager may run it.

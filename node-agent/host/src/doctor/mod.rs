@@ -5,6 +5,7 @@
 //!   network   firewall, clock, pods of other nodes, MTU, DNS, registries
 //!   cluster   servers, nodes, backups, upgrade, rotation
 //!   volumes   missing data, the trash
+//!   local     what differs for a cluster from `kontiki up`
 //!   probe     one command, one request, one ping
 //!   bundle    an archive for whoever helps, without secrets
 //! ```
@@ -14,6 +15,7 @@
 
 mod bundle;
 mod cluster;
+mod local;
 mod machine;
 mod network;
 mod probe;
@@ -34,7 +36,7 @@ use kontiki::agent;
 use crate::{
     config::{self, Config, Flags, Role},
     service,
-    status::{self, Status},
+    status::{self, Access, Status},
 };
 
 /// Longest that a check takes. All run at once.
@@ -59,6 +61,12 @@ enum Skip {
     Status { errors: Vec<String> },
     #[error("Kontiki is not installed here")]
     NotInstalled,
+    #[error("does not apply to a cluster from `kontiki up`")]
+    LocalCluster,
+    #[error("no node runs in this machine's network namespace")]
+    NoHostNode,
+    #[error(transparent)]
+    Local(#[from] Box<crate::local::Error>),
     #[error("this machine runs no {0}")]
     NoRole(Role),
     #[error("the node has not joined")]
@@ -132,6 +140,18 @@ pub fn examine(flags: &Flags) -> Report {
     let subject = Arc::new(Subject::load(flags));
     let checks = run(&subject, CHECKS, CHECK_TIMEOUT);
     Report { subject, checks }
+}
+
+/// Runs the checks on the cluster that `up` started in a directory. Blocks.
+pub fn examine_local(data_dir: &Path) -> Result<Report, crate::local::Error> {
+    kontiki::install_crypto();
+    let subject = Arc::new(local::Local::subject(data_dir)?);
+    let mut checks = run(&subject, CHECKS, CHECK_TIMEOUT);
+    if let Some(local) = &subject.local {
+        let verdicts = checks.iter_mut().filter_map(|(_, verdict)| verdict.as_mut().ok());
+        verdicts.flat_map(|verdict| &mut verdict.findings).for_each(|finding| local.adapt(finding));
+    }
+    Ok(Report { subject, checks })
 }
 
 impl Report {
@@ -225,6 +245,7 @@ struct Subject {
     /// What is wrong with the configuration.
     config_error: Option<config::Error>,
     is_installed: bool,
+    local: Option<local::Local>,
     /// The options of its agent, once that has joined.
     node: Option<agent::Options>,
     status: OnceLock<Result<Status, Arc<Skip>>>,
@@ -246,7 +267,18 @@ impl Subject {
     }
 
     fn installed(&self) -> Result<(), Skip> {
-        if self.is_installed { Ok(()) } else { Err(Skip::NotInstalled) }
+        if self.local.is_some() { Err(Skip::LocalCluster) } else { self.has_cluster() }
+    }
+
+    fn has_cluster(&self) -> Result<(), Skip> {
+        if self.is_installed || self.local.is_some() { Ok(()) } else { Err(Skip::NotInstalled) }
+    }
+
+    fn access(&self) -> Result<Access, Skip> {
+        Ok(match &self.local {
+            Some(local) => Access::of_local(&local.layout, &local.cluster)?,
+            None => Access::of(&self.config)?,
+        })
     }
 
     fn has(&self, role: Role) -> Result<(), Skip> {
@@ -254,13 +286,16 @@ impl Subject {
     }
 
     fn node(&self) -> Result<&agent::Options, Skip> {
-        self.installed().and(self.has(Role::Agent))?;
-        self.node.as_ref().ok_or(Skip::NotJoined)
+        self.has_cluster().and(self.has(Role::Agent))?;
+        self.node.as_ref().ok_or(if self.local.is_some() { Skip::NoHostNode } else { Skip::NotJoined })
     }
 
     fn status(&self) -> Result<&Status, Skip> {
-        self.installed()?;
-        cached(&self.status, || Ok(probe::wait(status::of_machine(&self.config))?))
+        self.has_cluster()?;
+        cached(&self.status, || match &self.local {
+            Some(local) => Ok(probe::wait(status::of_local(local.layout.root()))?.map_err(Box::new)?),
+            None => Ok(probe::wait(status::of_machine(&self.config))?),
+        })
     }
 
     /// The address of a server that is ready.

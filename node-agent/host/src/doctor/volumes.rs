@@ -29,7 +29,14 @@ pub(super) fn missing(subject: &Subject) -> Result<Verdict, Skip> {
 }
 
 pub(super) fn trash(subject: &Subject) -> Result<Verdict, Skip> {
-    let mut entries = volumes::of_agent(&subject.node()?.data_dir).list().map_err(Box::new)?;
+    let dirs = match &subject.local {
+        Some(local) => local.agent_dirs(),
+        None => vec![subject.node()?.data_dir.clone()],
+    };
+    let mut entries = Vec::new();
+    for dir in dirs {
+        entries.extend(volumes::of_agent(&dir).list().map_err(Box::new)?);
+    }
     entries.retain(|entry| entry.state != State::Live);
     let findings = entries.iter().filter(|entry| entry.state == State::Held).map(|entry| {
         let name = &entry.name;

@@ -66,7 +66,7 @@ pub enum Error {
     Plan(#[from] plan::Error),
     #[error(transparent)]
     Request(#[from] operations::http::Error),
-    #[error("cannot make the cluster's certificates")]
+    #[error("cannot use the cluster's keys")]
     Pki(#[from] operations::pki::Error),
     #[error("no free TCP port")]
     NoFreePort(#[source] std::io::Error),

@@ -41,7 +41,7 @@ pub struct Probe {
 impl Probe {
     /// With a certificate made for the occasion.
     pub fn new(layout: &Layout) -> Result<Self, Error> {
-        let pki = Pki::open(&layout.pki())?;
+        let pki = Pki::load(&layout.pki())?;
         let tls = pki.client_tls("kontiki-status", &["system:masters"])?;
         let store = pki.store_client("kontiki-status")?;
         let store = ClientTlsConfig::new()

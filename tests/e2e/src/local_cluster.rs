@@ -1,0 +1,32 @@
+//! `doctor`, `status` and `down` on a cluster from `kontiki up`.
+
+use std::fs;
+
+use anyhow::ensure;
+use harness::{Cluster, Need, missing, process::output};
+
+#[test]
+fn a_local_cluster_is_diagnosed_and_only_its_own_files_are_deleted() -> anyhow::Result<()> {
+    if missing(&[Need::Root]) {
+        return Ok(());
+    }
+    let cluster = Cluster::up(1, 0)?;
+    // The exit status also depends on the speed of this machine's disk.
+    let expect = |command: &str, text: &str| -> anyhow::Result<()> {
+        let printed = String::from_utf8(cluster.command(&[command]).output()?.stdout)?;
+        ensure!(printed.contains(text), "{printed}");
+        Ok(())
+    };
+    expect("doctor", "ok    servers       1 of 1 ready")?;
+    cluster.down()?;
+    expect("doctor", "$ kontiki up --data-dir")?;
+    expect("status", "server-1 is not running")?;
+
+    let dir = cluster.data_dir();
+    let own = ["notes", "images/vm.qcow2", "pki/company.key"].map(|name| dir.join(name));
+    own.iter().try_for_each(|path| fs::write(path, ""))?;
+    output(&mut cluster.command(&["down", "--delete-data"]))?;
+    let left = output(std::process::Command::new("find").arg(&dir).args(["!", "-type", "d"]))?;
+    ensure!(own.iter().all(|path| path.exists()) && left.lines().count() == own.len(), "{left}");
+    Ok(())
+}
