@@ -81,3 +81,23 @@ fn the_reserve_lets_a_server_delete_and_restart_on_a_disk_that_was_filled() -> a
     }
     Ok(())
 }
+
+#[test]
+fn a_node_starts_on_a_full_disk_and_reports_the_pressure() -> anyhow::Result<()> {
+    if missing(&[Need::Root, Need::Kubectl]) {
+        return Ok(());
+    }
+    isolate()?;
+    let dir = tempfile::tempdir()?;
+    let disk = SmallDisk::mount(&dir.path().join("disk"), DISK_MIB)?;
+    let cluster = Cluster::new(&kontiki()?, dir.path())?;
+    let agents = cluster.data_dir().join("agents");
+    fs::create_dir(cluster.data_dir())?;
+    std::os::unix::fs::symlink(dir.path().join("disk"), &agents)?;
+    harness::process::output(&mut cluster.command(&["up", "--isolated"]))?;
+    wait_for("the reserve is held", || Ok(fs::metadata(agents.join("node-1/data/start-reserve/64"))?))?;
+    cluster.down()?;
+    disk.fill()?;
+    cluster.again()?;
+    cluster.kubectl_line("wait --for=condition=DiskPressure node/node-1 --timeout=60s").map(drop)
+}

@@ -160,6 +160,9 @@ async fn reuse(
         kontiki::data_format::check_server(&data_dir)?;
         disk_reserve::release_if_full(&data_dir);
     }
+    for agent in &before.agents {
+        disk_reserve::release_if_full(&layout.agent(&agent.name).join("data"));
+    }
     let mut cluster = brought_up_to_date(&before, request, progress)?;
     let differs = |asked: Option<u16>, has: usize| asked.is_some_and(|asked| usize::from(asked) != has);
     if differs(request.servers, cluster.servers.len()) || differs(request.agents, cluster.agents.len()) {
