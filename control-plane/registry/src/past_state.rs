@@ -9,6 +9,11 @@ use tokio::{
 
 use crate::{Catalog, limits};
 
+/// The field manager of undelete and rollback. Its writes store the `managedFields` that they carry and take over no field.
+///
+/// This grants nothing: any client that may update an object can replace its `managedFields` with a second write.
+pub const FIELD_MANAGER: &str = "kontiki-history";
+
 /// The moment that a registry of the past shows.
 pub(crate) struct View {
     pub(crate) revision: i64,

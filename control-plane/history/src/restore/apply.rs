@@ -5,7 +5,10 @@ use std::collections::BTreeSet;
 use api::{GroupVersionResource, Reason, Status, meta, objects::Target};
 use apiserver::endpoint::{Access, encode};
 use http::Method;
-use registry::{Caller, Resource, past::Moment};
+use registry::{
+    Caller, Resource,
+    past::{FIELD_MANAGER, Moment},
+};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -251,9 +254,7 @@ impl<'a> Writer<'a> {
         let owners = self.owners(key, then).await?;
         if !owners.is_empty() {
             let patch = json!({"metadata": {"ownerReferences": owners}});
-            self.access
-                .json(self.caller, Method::PATCH, &path(row, &key.namespace, &key.name), Some(&patch))
-                .await?;
+            self.write(Method::PATCH, &path(row, &key.namespace, &key.name), key, patch).await?;
         }
         Ok(())
     }
@@ -325,7 +326,7 @@ impl<'a> Writer<'a> {
         mut object: Value,
     ) -> Result<Value, Status> {
         let uri =
-            format!("{path}?fieldManager=kontiki-history{}", if self.dry_run { "&dryRun=All" } else { "" });
+            format!("{path}?fieldManager={FIELD_MANAGER}{}", if self.dry_run { "&dryRun=All" } else { "" });
         let mut attempts = 1;
         loop {
             let refusal = match self.access.json(self.caller, method.clone(), &uri, Some(&object)).await {

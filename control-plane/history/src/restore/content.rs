@@ -107,6 +107,7 @@ pub fn for_create(resource: &GroupResource, then: &Value) -> Value {
     for path in assigned(resource, then) {
         put(&mut object, path, None);
     }
+    restore_managers(&mut object, then, &Value::Null);
     object
 }
 
@@ -128,7 +129,21 @@ pub fn for_update(resource: &GroupResource, then: &Value, now: &Value) -> Value 
     for path in kept {
         put(&mut object, path, path.iter().try_fold(now, |parent, key| parent.get(*key)));
     }
+    restore_managers(&mut object, then, now);
     object
+}
+
+/// Returns the fields to their earlier managers, so that the next server-side apply can change and remove them. The status is not
+/// restored, so it keeps its current managers.
+fn restore_managers(object: &mut Value, then: &Value, now: &Value) {
+    let entries = |state: &Value, of_status: bool| -> Vec<Value> {
+        let all = state["metadata"]["managedFields"].as_array().into_iter().flatten();
+        all.filter(|entry| (entry["subresource"] == "status") == of_status).cloned().collect()
+    };
+    let managers = [entries(then, false), entries(now, true)].concat();
+    if !managers.is_empty() {
+        object["metadata"]["managedFields"] = managers.into();
+    }
 }
 
 /// Sets or removes a field.

@@ -28,6 +28,7 @@ pub use self::{
     moment::{Moment, Point},
     options::{Options, parse_duration},
 };
+pub use crate::past_state::FIELD_MANAGER;
 use crate::{ListOptions, Listed, Registry, limits, past_state::View};
 
 /// The API as it was is served below this path and a [`Moment`].

@@ -12,7 +12,7 @@ use crate::{
     admission::{self, Admitted, Mutated, Operation, Request, Warnings},
     catalog::{Schema, conversion},
     contract::{Caller, Encoded, WriteOptions},
-    offload,
+    offload, past_state,
     storage::{ManagedFields, Outcome, Side, codec},
     strategy::{self, Context, fields, rules},
     tree::take,
@@ -127,7 +127,11 @@ impl Write<'_> {
     pub(super) async fn can_split(&self, operation: Operation) -> Result<bool, Status> {
         // Webhooks convert whole custom resources, and NodeRestriction weighs whole Nodes.
         let is_seen = self.row.is_custom() || self.row.group.is_empty() && self.row.plural == "nodes";
-        Ok(!is_seen && !admission::is_inspected(&self.request(operation, None)).await?)
+        Ok(!is_seen && !self.is_restore() && !admission::is_inspected(&self.request(operation, None)).await?)
+    }
+
+    fn is_restore(&self) -> bool {
+        self.options.field_manager == past_state::FIELD_MANAGER
     }
 
     /// Records who wrote which fields: in `apart`, if `managedFields` are kept there, and else in the object.
@@ -143,6 +147,11 @@ impl Write<'_> {
         let Some(schema) = self.stored_schema() else { return Ok(()) };
         let api_version = self.row.api_version();
         let manager = self.manager(&api_version);
+        if self.is_restore() && object.at("/metadata/managedFields").is_some() {
+            // Comparing the object with itself validates the entries and attributes nothing to the writer.
+            let same = object.clone();
+            return apply::track(schema.table(), schema.ty, Some(&same), object, &manager);
+        }
         let Some(text) = apart else { return apply::track(schema.table(), schema.ty, old, object, &manager) };
         take(object, &["metadata", "managedFields"]);
         *text = apply::track_text(schema.table(), schema.ty, old, object, text.as_deref(), &manager)?;
