@@ -183,7 +183,7 @@ impl History {
         add(&mut query, &[("from", &self.from), ("to", &self.to)], &[("all", self.all)]);
         let limit = usize::try_from(self.limit)?;
         let (mut entries, mut before) = (Vec::new(), None);
-        let oldest = loop {
+        let (oldest, gaps) = loop {
             let mut query = query.clone();
             query.push("limit", (limit - entries.len()).to_string());
             add(&mut query, &[("before", &before)], &[]);
@@ -191,11 +191,17 @@ impl History {
             entries.extend(page.items);
             before = page.next.map(|revision| revision.to_string());
             if before.is_none() || entries.len() >= limit {
-                break page.oldest;
+                break (page.oldest, page.gaps.iter().map(ToString::to_string).collect::<Vec<_>>());
             }
         };
         if self.json {
+            gaps.iter().for_each(|gap| eprintln!("{gap}"));
             return as_json(&entries);
+        }
+        if entries.is_empty() && !gaps.is_empty() {
+            return Ok(
+                [gaps, vec!["The retained history has no entries that you may see.".to_owned()]].concat()
+            );
         }
         if entries.is_empty() {
             return Ok(vec![format!("No changes that you may see. The past is kept since {oldest:.0}.")]);
@@ -219,6 +225,7 @@ impl History {
             lines.push(row);
             lines.extend(details(&entry.fields, entry.note.as_deref()));
         }
+        lines.extend(gaps);
         if before.is_some() {
             lines.push("There may be older ones: raise --limit.".to_owned());
         }
@@ -253,7 +260,7 @@ impl Diff {
             lines.push(format!("{}{by}", happened(item.action, &item.object)));
             lines.extend(details(&item.fields, item.note.as_deref()));
         }
-        if diff.items.is_empty() {
+        if diff.items.is_empty() && diff.unread.is_empty() && !diff.truncated {
             lines.push("No differences that you may see.".to_owned());
         }
         if !diff.unread.is_empty() {

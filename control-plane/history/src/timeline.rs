@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, btree_map};
 
 use api::{GroupResource, Reason, Status, meta};
 use apiserver::endpoint::{Access, Call};
+use jiff::Timestamp;
 use registry::{
     Catalog, Registry,
     past::{self, Change, Changes, Moment, Point},
@@ -17,8 +18,18 @@ use crate::{
     restore::{controller, is_claims, unbound},
     rights::Rights,
     selection::{self, Selection, is_namespaces, is_secrets},
-    wire::{Action, Diff, Difference, Entry, Fields, History, Object},
+    wire::{Action, Diff, Difference, Entry, Fields, Gap, History, Object},
 };
+
+/// Resources that have no list of changes by default. They count as a gap only if the query names them.
+const UNLISTED: [&str; 6] = [
+    "endpoints",
+    "endpointslices.discovery.k8s.io",
+    "events",
+    "events.events.k8s.io",
+    "ipaddresses.networking.k8s.io",
+    "leases.coordination.k8s.io",
+];
 
 /// One write, with both sides parsed.
 pub struct Write {
@@ -96,6 +107,8 @@ struct Scan<'a> {
     selection: Selection,
     /// Whether noise is wanted too.
     all: bool,
+    /// Resources that are left out as noise.
+    skip: Vec<GroupResource>,
     /// The next page; `None` after the last.
     next: Option<Changes>,
     /// The values of Secrets are shown only to who names one and may read its past.
@@ -117,8 +130,8 @@ impl<'a> Scan<'a> {
         // Most writes of a cluster are the status of its pods.
         let is_cluster = resource.is_none() && namespace.is_empty();
         let skip = if is_cluster && !all { vec![selection::resource("", "pods")] } else { Vec::new() };
-        let next = Some(Changes { resource, namespace, name, skip, after, until, limit: 0 });
-        Ok(Scan { registry, rights, selection, all, next, shows_secrets })
+        let next = Some(Changes { resource, namespace, name, skip: skip.clone(), after, until, limit: 0 });
+        Ok(Scan { registry, rights, selection, all, skip, next, shows_secrets })
     }
 
     async fn page(&mut self) -> Result<Vec<Change>, Status> {
@@ -144,6 +157,37 @@ impl<'a> Scan<'a> {
         Ok(visible)
     }
 
+    /// Finds the selected resources whose changes after a revision are not all retained. Call it after reading the changes, because
+    /// retention advances meanwhile.
+    async fn gaps(&mut self, after: i64) -> Result<Vec<Gap>, Status> {
+        let Selection { resource, namespace, name } = self.selection.clone();
+        let mut resources: BTreeSet<GroupResource> = resource.iter().cloned().collect();
+        if resource.is_none() {
+            let catalog = self.registry.catalog();
+            let rows = catalog
+                .rows()
+                .iter()
+                .filter(|row| row.location.is_some() && (row.namespaced || namespace.is_empty()));
+            resources.extend(rows.map(|row| row.group_resource()));
+            resources.retain(|one| {
+                !self.skip.contains(one)
+                    && (self.registry.lists_changes(one) || !UNLISTED.contains(&one.to_string().as_str()))
+            });
+        }
+        let mut by_end: BTreeMap<Option<Timestamp>, Vec<String>> = BTreeMap::new();
+        for resource in resources {
+            let oldest = self.registry.oldest_in(&resource, &namespace).await?;
+            let until = self.registry.lists_changes(&resource).then_some(oldest.time);
+            // A cluster-wide query also shows single namespaces, so it needs its gaps whatever the caller's permissions are.
+            if (until.is_none() || oldest.revision > after)
+                && (namespace.is_empty() || self.rights.follow(&resource, &namespace, &name).await.is_ok())
+            {
+                by_end.entry(until).or_default().push(resource.to_string());
+            }
+        }
+        Ok(by_end.into_iter().map(|(until, resources)| Gap { resources, until }).collect())
+    }
+
     /// Whether objects that controllers make are left out.
     fn is_quiet(&self) -> bool {
         !self.all && self.selection.resource.is_none()
@@ -162,10 +206,9 @@ pub async fn history(access: &Access, call: &Call) -> Result<History, Status> {
         Some(text) => text.parse::<usize>().map_err(|_| Status::bad_request("limit must be a number"))?,
     };
     let limit = limit.clamp(1, limits::ENTRIES_MAX);
-    let oldest = registry.oldest(None).await?;
-    let after = match selection::moment(query, "from")? {
-        Some(from) => start(registry, from).await?.0.revision,
-        None => 0,
+    let (after, is_from_start) = match selection::moment(query, "from")? {
+        Some(from) => start(registry, from).await.map(|(point, clamped)| (point.revision, clamped))?,
+        None => (0, true),
     };
     let to = match selection::moment(query, "to")? {
         Some(to) => Some(registry.resolve(to).await?.revision),
@@ -175,22 +218,30 @@ pub async fn history(access: &Access, call: &Call) -> Result<History, Status> {
     let mut scan = Scan::open(access, call, after, until).await?;
     let (catalog, deadline) = (registry.catalog(), Instant::now() + limits::HISTORY_SCAN_MAX);
     let mut items: Vec<Entry> = Vec::new();
-    loop {
+    let next = 'pages: loop {
         for change in scan.page().await? {
             // The writes of one revision stay on one page.
             if let Some(last) =
                 items.last().filter(|last| items.len() >= limit && last.revision != change.revision)
             {
-                let next = Some(last.revision);
-                return Ok(History { items, next, oldest: oldest.time });
+                break 'pages Some(last.revision);
             }
             items.extend(entry(&scan, &catalog, Write::new(change)));
         }
         if scan.next.is_none() || items.len() >= limit || Instant::now() >= deadline {
-            let next = scan.next.as_ref().map(|next| next.until + 1);
-            return Ok(History { items, next, oldest: oldest.time });
+            break scan.next.as_ref().map(|next| next.until + 1);
         }
+    };
+    let mut oldest = registry.oldest(None).await?;
+    let mut gaps = Box::pin(scan.gaps(after.max(oldest.revision))).await?;
+    // The first revision of a store is empty, so nothing precedes it.
+    if is_from_start && next.is_none() && oldest.revision > 1 {
+        gaps.push(Gap { resources: Vec::new(), until: Some(oldest.time) });
     }
+    if let Some(resource) = &scan.selection.resource {
+        oldest = registry.oldest_in(resource, &scan.selection.namespace).await?;
+    }
+    Ok(History { items, next, oldest: oldest.time, gaps })
 }
 
 fn entry(scan: &Scan<'_>, catalog: &Catalog, write: Write) -> Option<Entry> {
@@ -241,14 +292,8 @@ pub async fn diff(access: &Access, call: &Call) -> Result<Diff, Status> {
     }
     let mut scan = Scan::open(access, call, from.revision, to.map_or(0, |to| to.revision)).await?;
     let (spans, truncated) = spans(&mut scan).await?;
-    let resources: BTreeSet<GroupResource> = spans.keys().map(|key| key.1.clone()).collect();
-    let mut unread = Vec::new();
-    for resource in resources.into_iter().chain(scan.selection.resource.clone()) {
-        if registry.oldest(Some(&resource)).await?.revision > from.revision {
-            unread.push(resource.to_string());
-        }
-    }
-    unread.dedup();
+    let gaps = Box::pin(scan.gaps(from.revision)).await?;
+    let unread = gaps.into_iter().flat_map(|gap| gap.resources).collect();
     let difference = |((_, resource, _), span): (Key, Span)| {
         let action = sum(span.first.0, span.last.0)?;
         let fields = match action {

@@ -1,5 +1,7 @@
 //! The answers, as JSON.
 
+use std::fmt;
+
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -92,6 +94,28 @@ pub struct History {
     pub next: Option<i64>,
     /// The oldest moment that is kept.
     pub oldest: Timestamp,
+    /// The parts of the requested period for which changes may be missing.
+    pub gaps: Vec<Gap>,
+}
+
+/// A period for which changes are not retained.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Gap {
+    /// The affected resources; empty for all.
+    pub resources: Vec<String>,
+    /// The end of the period; `None` if changes of these resources are never listed.
+    pub until: Option<Timestamp>,
+}
+
+impl fmt::Display for Gap {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let resources =
+            if self.resources.is_empty() { "all resources".to_owned() } else { self.resources.join(", ") };
+        match self.until {
+            Some(until) => write!(f, "Changes before {until:.0} are no longer kept for {resources}."),
+            None => write!(f, "Changes are not recorded for {resources}."),
+        }
+    }
 }
 
 /// How one object differs between two moments.

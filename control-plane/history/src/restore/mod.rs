@@ -106,7 +106,7 @@ async fn before_last(
         }
     }
     let what = if mode == Mode::Undelete { "deletion" } else { "change" };
-    let oldest = registry.oldest(Some(&root.resource)).await?.time;
+    let oldest = registry.oldest_in(&root.resource, &root.namespace).await?.time;
     Err(Status::failure(
         Reason::NotFound,
         format!("no {what} of {root} was found; its past is kept since {oldest:.0}"),

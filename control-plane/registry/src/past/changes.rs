@@ -96,7 +96,7 @@ impl Changes {
 
     /// The smallest range that has all keys that are asked for.
     fn keys(&self) -> KeyRange {
-        let Some(resource) = &self.resource else { return layout::keys_of(None) };
+        let Some(resource) = &self.resource else { return KeyRange::prefix(layout::OBJECTS) };
         let mut prefix = catalog::prefix(&resource.group, &resource.resource);
         if !self.namespace.is_empty() && !is_namespaces(resource) {
             prefix = format!("{prefix}{}/", self.namespace);

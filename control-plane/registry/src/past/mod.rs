@@ -58,7 +58,18 @@ impl Registry {
     /// The oldest moment at which a resource can be read; without one, at which any can.
     #[boxed]
     pub async fn oldest(&self, resource: Option<&GroupResource>) -> Result<Point, Status> {
-        timeline::oldest(&self.core, resource).await
+        timeline::oldest(&self.core, resource, "").await
+    }
+
+    /// The oldest moment at which a resource can be read in one namespace. Every later change is retained.
+    #[boxed]
+    pub async fn oldest_in(&self, resource: &GroupResource, namespace: &str) -> Result<Point, Status> {
+        timeline::oldest(&self.core, Some(resource), namespace).await
+    }
+
+    /// Whether [`Registry::changes`] includes the changes of a resource.
+    pub fn lists_changes(&self, resource: &GroupResource) -> bool {
+        self.core.options.history.lists_changes(resource)
     }
 
     /// The revision at which the present namespace of this name was created, if there is one.

@@ -67,8 +67,11 @@ impl<'a> Scan<'a> {
         let Some(keys) = self.rest.take() else { return Ok(None) };
         let (kvs, rest) = match page(self.core, keys, self.revision, limits::PAST_CHUNK).await {
             Err(status) if status.is(Reason::Expired) => {
-                let resource = layout::split(&self.name).map(|(resource, ..)| resource);
-                let oldest = Box::pin(timeline::oldest(self.core, resource.as_ref())).await?;
+                let (resource, namespace) =
+                    layout::split(&self.name).map(|(resource, namespace, _)| (resource, namespace)).unzip();
+                let oldest =
+                    Box::pin(timeline::oldest(self.core, resource.as_ref(), namespace.unwrap_or_default()))
+                        .await?;
                 return Err(timeline::too_old(resource.as_ref(), oldest));
             }
             answer => answer?,

@@ -42,7 +42,7 @@ pub(super) async fn resolve(core: &Core, moment: Moment) -> Result<Point, Status
             core.storage.request(log(core)?.revision_at(unix_us)).await?.map_or(0, |found| found.0)
         }
     };
-    let oldest = floor(core, None).await?;
+    let oldest = floor(core, None, "").await?;
     if revision < oldest {
         return Err(too_old(None, point(core, oldest).await?));
     }
@@ -50,8 +50,12 @@ pub(super) async fn resolve(core: &Core, moment: Moment) -> Result<Point, Status
 }
 
 /// See [`crate::Registry::oldest`].
-pub(super) async fn oldest(core: &Core, resource: Option<&GroupResource>) -> Result<Point, Status> {
-    point(core, floor(core, resource).await?).await
+pub(super) async fn oldest(
+    core: &Core,
+    resource: Option<&GroupResource>,
+    namespace: &str,
+) -> Result<Point, Status> {
+    point(core, floor(core, resource, namespace).await?).await
 }
 
 /// The answer to a moment before `oldest`.
@@ -73,9 +77,10 @@ pub(super) async fn point(core: &Core, revision: i64) -> Result<Point, Status> {
 }
 
 /// The oldest revision of a resource; without one, of any. It is never 0, which would mean the newest.
-async fn floor(core: &Core, resource: Option<&GroupResource>) -> Result<i64, Status> {
+async fn floor(core: &Core, resource: Option<&GroupResource>, namespace: &str) -> Result<i64, Status> {
     let Some(past) = source(core)? else { return Box::pin(uncompacted(core)).await };
-    let oldest = core.storage.request(past.oldest(layout::keys_of(resource))).await?;
+    let keys = resource.map_or_else(|| KeyRange::prefix(OBJECTS), |of| layout::keys_in(of, namespace));
+    let oldest = core.storage.request(past.oldest(keys)).await?;
     Ok(if resource.is_some() { oldest.all.0 } else { oldest.any.0 }.max(1))
 }
 

@@ -41,6 +41,8 @@ export interface History {
   items: Revision[];
   next: number | null;
   oldest: string;
+  /** Periods whose changes may be missing. No resources means all, and no end means never recorded. */
+  gaps: { resources: string[]; until: string | null }[];
 }
 
 export interface Step extends Changed {
@@ -70,6 +72,7 @@ export async function history(query: Query, limit: number, signal?: AbortSignal)
     const page = await read({ before: all.next, limit: limit - all.items.length });
     all.items.push(...page.items);
     all.next = page.next;
+    all.gaps = page.gaps;
   }
   return all;
 }

@@ -63,9 +63,15 @@ export function Revisions({ of }: { of: Query }) {
     <>
       <Card title="Changes" tools={tools}>
         <Await of={loaded}>
-          {({ items, next, oldest }) => (
+          {({ items, next, oldest, gaps }) => (
             <>
-              {!items.length && (
+              {gaps.map(({ resources, until }) => (
+                <p class="muted">
+                  Changes {until ? `before ${dateTime(until)} are no longer kept` : "are not recorded"} for{" "}
+                  {resources.join(", ") || "all resources"}.
+                </p>
+              ))}
+              {!items.length && !gaps.length && (
                 <Empty
                   icon="clock"
                   title={next ? "No changes in this stretch" : "No changes that you may see"}
