@@ -129,7 +129,7 @@ pub struct Rollback {
     /// Do nothing if an object that would be written was changed after this revision, which a dry run names
     #[arg(long, value_name = "REVISION")]
     unchanged_since: Option<u64>,
-    /// Also delete what was made since, except claims
+    /// Also delete what was made since, except claims and their owners
     #[arg(long)]
     prune: bool,
     /// Only show what would be done
@@ -314,7 +314,7 @@ fn restore(
     let failed = report.steps.iter().filter(|step| step.error.is_some()).count();
     ensure!(
         report.complete,
-        "{failed} of {} steps failed; when the cause is gone, run the command again with --to {}",
+        "{failed} of {} steps failed or are incomplete; when the cause is gone, run the command again with --to {}",
         report.steps.len(),
         report.revision
     );
@@ -326,7 +326,7 @@ fn describe(report: &Report) -> Vec<String> {
     let mut lines = vec![format!("As of {}:", kontiki::past::Point { revision: report.revision, time })];
     for step in &report.steps {
         let verb = match (step.action, report.dry_run) {
-            _ if step.error.is_some() => "FAILED",
+            _ if step.error.is_some() && !step.partial => "FAILED",
             (Verb::Skip, _) => "skipped",
             (Verb::Create, false) => "created",
             (Verb::Create, true) => "would create",
@@ -335,8 +335,13 @@ fn describe(report: &Report) -> Vec<String> {
             (Verb::Delete, false) => "deleted",
             (Verb::Delete, true) => "would delete",
         };
-        lines.push(format!("{verb} {}", name(&step.object)));
-        lines.extend(details(&step.fields, step.error.as_deref().or(step.note.as_deref())));
+        lines.push(format!(
+            "{verb} {}{}",
+            name(&step.object),
+            if step.partial { " (INCOMPLETE)" } else { "" }
+        ));
+        lines.extend(details(&step.fields, step.error.as_deref()));
+        lines.extend(step.note.iter().map(|note| format!("    {note}")));
     }
     if report.steps.is_empty() {
         lines.push("Nothing to do.".to_owned());
@@ -381,7 +386,8 @@ fn happened(action: Action, object: &Object) -> String {
 fn name(object: &Object) -> String {
     let kind = if object.kind.is_empty() { object.resource.clone() } else { object.kind.to_lowercase() };
     match (object.name.as_str(), object.namespace.as_str()) {
-        ("", _) => object.resource.clone(),
+        ("", "") => object.resource.clone(),
+        ("", namespace) => format!("{} in {namespace}", object.resource),
         (name, "") => format!("{kind}/{name}"),
         (name, namespace) => format!("{kind}/{name} in {namespace}"),
     }

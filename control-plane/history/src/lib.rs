@@ -5,7 +5,7 @@
 //! ```text
 //! GET  /kontiki/v1/history   ─┬─ timeline ── registry::past::changes ── fields (what differs)
 //! GET  /kontiki/v1/diff      ─┘
-//! POST /kontiki/v1/undelete  ─┬─ restore: load (then and now) ── plan (pure) ── apply (requests as the caller)
+//! POST /kontiki/v1/undelete  ─┬─ restore: load (then and now) ── plan, effects (pure) ── apply (requests as the caller)
 //! POST /kontiki/v1/rollback  ─┘
 //! POST /kontiki/v1/purge     ─── the old values of a Secret
 //! ```
@@ -17,6 +17,8 @@
 //! * The crate has no rights. It shows an object's past to who may read the object today and has the verb `history` on it. Of a
 //!   Secret, a reader without that verb learns who changed which key, and no value.
 //! * Every write is a request of the caller, through authorization, admission and audit (C1).
+//! * A restore and its dry run share one plan, which includes what built-in controllers and the garbage collector do next. The report
+//!   names everything that could not be restored (D3).
 //! * A restore keeps no state. One that was cut off is finished by asking again.
 //!
 //! Nothing runs and nothing is held between requests.

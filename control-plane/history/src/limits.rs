@@ -44,8 +44,11 @@ pub const LOADED_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Objects in one page of a list.
 pub const LIST_PAGE: usize = 500;
 
-/// Namespaces in which the dependents of a definition's objects are looked for. Each takes a list of every kind.
+/// Namespaces that are searched one by one for the dependents of a definition's objects. Beyond that, cluster-wide lists are cheaper.
 pub const DEPENDENTS_NAMESPACES_MAX: usize = 50;
+
+/// Pages of changes that are searched for the end of one Job or pod. It is nearly always on the first.
+pub const RUN_PAGES_MAX: usize = 64;
 
 /// Owners above an object that count for the order of writes. It also ends a cycle of owners.
 pub const OWNER_DEPTH_MAX: usize = 8;

@@ -161,7 +161,7 @@ pub enum Verb {
     Create,
     /// Gives it its earlier content.
     Update,
-    /// Deletes it, because it was made since.
+    /// Deletes it, because it was made since or its owner is deleted.
     Delete,
     /// Nothing; the note or the error says why.
     Skip,
@@ -181,9 +181,12 @@ pub struct Step {
     /// What is not as it was.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub note: Option<String>,
-    /// Why it failed.
+    /// Why it failed, or what it could not restore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
+    /// Whether the write succeeded despite `error`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub partial: bool,
 }
 
 /// What an undelete or a rollback did, or would do.

@@ -38,6 +38,10 @@ pub struct Writer<'a> {
     is_container_new: bool,
     /// What the report says about the step under way.
     notes: Vec<String>,
+    /// What the step under way cannot restore.
+    shortfall: Option<String>,
+    /// The objects that were created so far, or would have been.
+    created: BTreeSet<Key>,
 }
 
 impl<'a> Writer<'a> {
@@ -49,17 +53,34 @@ impl<'a> Writer<'a> {
         oldest: i64,
         dry_run: bool,
     ) -> Self {
-        Self { access, caller, rights, root, oldest, dry_run, is_container_new: false, notes: Vec::new() }
+        Self {
+            access,
+            caller,
+            rights,
+            root,
+            oldest,
+            dry_run,
+            is_container_new: false,
+            notes: Vec::new(),
+            shortfall: None,
+            created: BTreeSet::new(),
+        }
     }
 
     /// Fails with `Conflict` if an object that a task would write was changed after a revision.
     pub async fn check_unchanged(&mut self, tasks: &[Task<'_>], since: i64) -> Result<(), Status> {
         let seen = self.access.registry().at(Moment::Revision(since)).await?;
-        for Task { key, item, verb, .. } in tasks {
-            if *verb != Verb::Skip
-                && self.may_read(key).await.is_ok()
-                && !is_same(find(&seen, &item.row, key).await?.as_ref(), item.now.as_ref())
-            {
+        for Task { key, item, verb, collected, .. } in tasks {
+            if *verb == Verb::Skip || self.may_read(key).await.is_err() {
+                continue;
+            }
+            let mut is_unchanged = is_same(find(&seen, &item.row, key).await?.as_ref(), item.now.as_ref());
+            for (key, item) in collected {
+                let dependent = find(&seen, &item.row, key).await?;
+                is_unchanged &=
+                    dependent.as_ref().map(content::outline) == item.now.as_ref().map(content::outline);
+            }
+            if !is_unchanged {
                 let why = format!("{key} was changed after revision {since}, so nothing was restored");
                 return Err(Status::failure(Reason::Conflict, why));
             }
@@ -75,32 +96,41 @@ impl<'a> Writer<'a> {
         deadline: Instant,
     ) -> Result<Vec<Step>, Status> {
         let (mut steps, mut refused, mut ownerless) = (Vec::new(), BTreeSet::new(), Vec::new());
-        let is_alone = tasks.len() == 1;
+        let is_alone = tasks.iter().filter(|task| task.verb != Verb::Skip).count() == 1;
         for task in tasks {
-            let Task { key, item, verb, fields, note } = task;
+            let Task { key, item, verb, fields, notes, shortfall, amended, spared, collected } = task;
             if let Err(refusal) = self.may_read(key).await {
                 // Not even the name is the caller's to see.
-                if verb != Verb::Skip && refused.insert(key.resource.clone()) {
+                if (verb != Verb::Skip || shortfall.is_some()) && refused.insert(key.resource.clone()) {
                     let kind = Key::new(key.resource.clone(), "", "");
                     steps.push(failed(&kind, &item.row, refusal.message));
                 }
                 continue;
             }
-            self.notes.extend(note);
+            (self.notes, self.shortfall) = (notes, shortfall);
+            for other in spared {
+                if self.may_read(other).await.is_ok() {
+                    self.notes.push(format!("{}/{} is kept", other.resource, other.name));
+                }
+            }
             let outcome = match (verb, &item.then, &item.now) {
                 (Verb::Skip, ..) => Ok(()),
                 _ if Instant::now() >= deadline => {
                     Err(Status::timeout("the time for one request is over: ask again for the rest"))
                 }
                 (Verb::Create, Some(then), _) => {
-                    Box::pin(self.create(key, &item.row, then)).await.map(|has_owners| {
-                        if !has_owners {
-                            ownerless.push((steps.len(), key, &item.row, then));
-                        }
-                    })
+                    Box::pin(self.create(key, &item.row, amended.as_ref().unwrap_or(then))).await.map(
+                        |has_owners| {
+                            self.created.insert(key.clone());
+                            if !has_owners {
+                                ownerless.push((steps.len(), key, &item.row, then));
+                            }
+                        },
+                    )
                 }
                 (Verb::Update, Some(then), now) => {
-                    Box::pin(self.update(key, &item.row, then, now.as_ref())).await
+                    Box::pin(self.update(key, &item.row, amended.as_ref().unwrap_or(then), now.as_ref()))
+                        .await
                 }
                 (Verb::Delete, _, Some(now)) => Box::pin(self.delete(key, &item.row, now)).await,
                 _ => Ok(()),
@@ -115,19 +145,40 @@ impl<'a> Writer<'a> {
                 outcome => outcome.err().map(|status| status.message),
             };
             let note = Some(std::mem::take(&mut self.notes).join("; ")).filter(|note| !note.is_empty());
-            steps.push(Step { action: verb, object: object(key, &item.row), fields, note, error });
+            let partial = error.is_none() && verb != Verb::Skip && self.shortfall.is_some();
+            let error = error.or(self.shortfall.take());
+            let collected = if error.is_none() { collected } else { Vec::new() };
+            steps.push(Step { action: verb, object: object(key, &item.row), fields, note, error, partial });
+            for (dependent, item) in collected {
+                let note = format!("the garbage collector deletes it with {key}");
+                steps.push(noted(Verb::Delete, &self.redact(dependent).await, &item.row, note));
+            }
         }
         for (at, key, row, then) in ownerless {
             if let Err(status) = Box::pin(self.adopt(key, row, then)).await {
+                steps[at].partial = true;
                 steps[at].error = Some(format!("it is back, but without its owner: {}", status.message));
             }
         }
-        for gap in gaps {
-            if self.may_read(&gap.key).await.is_ok() {
-                steps.push(failed(&gap.key, &gap.row, gap.why));
+        for Gap { key, row, why, is_expected } in gaps {
+            let shown = self.redact(&key).await;
+            if is_expected {
+                steps.push(noted(
+                    Verb::Skip,
+                    &shown,
+                    &row,
+                    format!("any that had no controller are not restored: {why}"),
+                ));
+            } else if shown == key || refused.insert(key.resource) {
+                steps.push(failed(&shown, &row, why));
             }
         }
         Ok(steps)
+    }
+
+    /// The key, or only its resource if the caller may not read the object.
+    async fn redact(&mut self, key: &Key) -> Key {
+        if self.may_read(key).await.is_ok() { key.clone() } else { Key::new(key.resource.clone(), "", "") }
     }
 
     async fn may_read(&mut self, key: &Key) -> Result<(), Status> {
@@ -139,14 +190,31 @@ impl<'a> Writer<'a> {
     async fn create(&mut self, key: &Key, row: &Resource, then: &Value) -> Result<bool, Status> {
         let mut object = content::for_create(&key.resource, then);
         let volume = self.prepare_claim(key, &mut object).await?;
-        if self.dry_run && self.is_container_new {
-            // Nothing can be admitted into what does not exist.
-            return self.rights.require("create", &key.resource, &key.namespace, "").await.map(|()| true);
-        }
-        if row.is_custom() && !self.is_served(row).await {
+        let is_definition_pending = self.is_pending(&Key::new(
+            selection::resource("apiextensions.k8s.io", "customresourcedefinitions"),
+            "",
+            &key.resource.to_string(),
+        ));
+        if row.is_custom() && !is_definition_pending && !self.is_served(row).await {
             let why =
                 format!("its definition is gone: undelete customresourcedefinition/{} first", key.resource);
             return Err(Status::failure(Reason::NotFound, why));
+        }
+        let namespace = Key::new(selection::resource("", "namespaces"), "", &key.namespace);
+        if is_definition_pending
+            || self.is_pending(&namespace)
+            || prerequisite(key, then).is_some_and(|other| self.is_pending(&other))
+        {
+            // Admission would reject the object for the lack of something that the real run creates first.
+            self.rights.require("create", &key.resource, &key.namespace, "").await?;
+            if row.namespaced && !self.is_pending(&namespace) {
+                let target =
+                    Target::new(GroupVersionResource::new("", "v1", "namespaces"), "", &key.namespace);
+                let found =
+                    get(self.access.registry(), target).await?.filter(|found| !meta::is_terminating(found));
+                found.ok_or_else(|| Status::not_found(&namespace.resource, &namespace.name))?;
+            }
+            return Ok(true);
         }
         let owners = self.owners(key, then).await?;
         let has_owners = self.dry_run || owners.len() == content::owners(then).count();
@@ -183,6 +251,11 @@ impl<'a> Writer<'a> {
         Ok(has_owners)
     }
 
+    /// Whether this is a dry run that would have created the object by now.
+    fn is_pending(&self, key: &Key) -> bool {
+        self.dry_run && self.created.contains(key)
+    }
+
     /// Decides about the volume of a claim. Answers the volume if the caller has to free it for the claim.
     async fn prepare_claim(&mut self, key: &Key, object: &mut Value) -> Result<Option<Value>, Status> {
         let Some(name) = content::volume(&key.resource, object).map(str::to_owned) else { return Ok(None) };
@@ -193,8 +266,9 @@ impl<'a> Writer<'a> {
         let rebinding = content::rebinding(object, volume.as_ref(), namespace.as_ref());
         if rebinding == Rebinding::Impossible {
             content::forget_volume(object);
-            self.notes.push(format!(
-                "its data is NOT back: the volume {name} is gone or another claim's, so it gets a new one"
+            self.shortfall = Some(format!(
+                "its data is NOT back: the volume {name} is gone or another claim's, so it gets a new one. To recover a local \
+                 volume, run `kontiki undelete pv/{name}`, or `kontiki volume recover {name}` on its node, before undeleting the claim"
             ));
             return Ok(None);
         }
@@ -207,7 +281,7 @@ impl<'a> Writer<'a> {
 
     /// Whether a custom resource is served. One whose definition was just restored takes a moment.
     async fn is_served(&self, row: &Resource) -> bool {
-        let is_coming = self.is_container_new && is_definitions(&self.root.resource);
+        let is_coming = !self.dry_run && self.is_container_new && is_definitions(&self.root.resource);
         let deadline = Instant::now() + limits::DEFINITION_WAIT_MAX;
         while self.access.registry().resource(&row.gvr()).await.is_none() {
             if !is_coming || Instant::now() >= deadline {
@@ -344,6 +418,18 @@ impl<'a> Writer<'a> {
     }
 }
 
+/// The object in the same namespace without which admission rejects this one.
+fn prerequisite(key: &Key, object: &Value) -> Option<Key> {
+    let (plural, name) = match key.resource.to_string().as_str() {
+        "pods" => ("serviceaccounts", &object["spec"]["serviceAccountName"]),
+        "rolebindings.rbac.authorization.k8s.io" if object["roleRef"]["kind"] == "Role" => {
+            ("roles", &object["roleRef"]["name"])
+        }
+        _ => return None,
+    };
+    Some(Key::new(selection::resource(&key.resource.group, plural), &key.namespace, name.as_str()?))
+}
+
 /// Whether two states of an object differ in status at most, which controllers write all the time.
 fn is_same(a: Option<&Value>, b: Option<&Value>) -> bool {
     match (a, b) {
@@ -384,5 +470,17 @@ fn failed(key: &Key, row: &Resource, why: String) -> Step {
         fields: Fields::default(),
         note: None,
         error: Some(why),
+        partial: false,
+    }
+}
+
+fn noted(action: Verb, key: &Key, row: &Resource, note: String) -> Step {
+    Step {
+        action,
+        object: object(key, row),
+        fields: Fields::default(),
+        note: Some(note),
+        error: None,
+        partial: false,
     }
 }

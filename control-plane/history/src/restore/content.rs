@@ -48,6 +48,9 @@ const PROVISIONING: [&[&str]; 4] = [
 
 const ADDRESSES: [&[&str]; 2] = [&["spec", "clusterIP"], &["spec", "clusterIPs"]];
 
+const DERIVED: [&str; 5] =
+    ["pods", "replicasets.apps", "controllerrevisions.apps", "endpoints", "endpointslices.discovery.k8s.io"];
+
 pub fn owners(object: &Value) -> impl Iterator<Item = &Value> {
     object["metadata"]["ownerReferences"].as_array().into_iter().flatten()
 }
@@ -71,14 +74,54 @@ pub fn holds_state(resource: &GroupResource, object: &Value) -> bool {
         && controller(object).is_none_or(|owner| owner["kind"] != "Pod")
 }
 
+/// Whether deleting the object erases data. The claim of an ephemeral volume lasts only as long as its pod anyway.
+pub fn holds_data(resource: &GroupResource, object: &Value) -> bool {
+    (is_claims(resource) && holds_state(resource, object))
+        || is_core(resource, "persistentvolumes")
+        || (resource.group.ends_with("snapshot.storage.k8s.io") && !resource.resource.ends_with("classes"))
+}
+
+/// Whether a controller creates and replaces the object routinely, so that a report does not mention it.
+pub fn is_derived(resource: &GroupResource, object: &Value) -> bool {
+    controller(object)
+        .is_some_and(|owner| owner["kind"] == "Pod" || DERIVED.contains(&resource.to_string().as_str()))
+}
+
+/// Whether it is a ReplicaSet that is not known to be scaled to zero.
+pub fn is_active_replica_set(resource: &GroupResource, object: &Value) -> bool {
+    resource.to_string() == "replicasets.apps" && object["spec"]["replicas"] != 0
+}
+
+/// The name of the Helm release, if the object is the record of one of its revisions.
+pub fn helm_release(object: &Value) -> Option<&str> {
+    meta::label(object, "name").filter(|_| meta::name(object).starts_with("sh.helm.release."))
+}
+
+/// The part of an object that the garbage collector reads.
+pub fn outline(object: &Value) -> Value {
+    let mut outline = json!({});
+    for field in ["uid", "ownerReferences", "deletionTimestamp"] {
+        put(&mut outline, &["metadata", field], object["metadata"].get(field));
+    }
+    outline
+}
+
+/// Whether it is a Job, or a pod that is not restarted after it succeeds.
+pub fn runs_once(resource: &GroupResource, object: &Value) -> bool {
+    resource.to_string() == "jobs.batch"
+        || (is_core(resource, "pods") && object["spec"]["restartPolicy"] != "Always")
+}
+
 /// Whether it is a Job or a pod that has done its work.
 pub fn has_finished(resource: &GroupResource, object: &Value) -> bool {
     let status = &object["status"];
     match resource.to_string().as_str() {
         "pods" => status["phase"] == "Succeeded" || status["phase"] == "Failed",
         "jobs.batch" => status["conditions"].as_array().into_iter().flatten().any(|condition| {
-            (condition["type"] == "Complete" || condition["type"] == "Failed")
-                && condition["status"] == "True"
+            matches!(
+                condition["type"].as_str(),
+                Some("Complete" | "Failed" | "SuccessCriteriaMet" | "FailureTarget")
+            ) && condition["status"] == "True"
         }),
         _ => false,
     }
@@ -122,7 +165,10 @@ pub fn for_update(resource: &GroupResource, then: &Value, now: &Value) -> Value 
             kept.extend(PROVISIONING);
             kept.push(&["spec"]);
         }
-        "persistentvolumes" => kept.push(&["spec", "claimRef"]),
+        "persistentvolumes" => {
+            kept.push(&["spec", "claimRef"]);
+            kept.push(&["metadata", "annotations", "kontiki.io/data-created-on"]);
+        }
         _ => {}
     }
     let mut object = then.clone();

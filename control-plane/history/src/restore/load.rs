@@ -7,17 +7,24 @@ use std::{
 };
 
 use api::{
-    Reason, Status, meta,
+    GroupResource, Reason, Status, meta,
     objects::{Scope, Target},
 };
-use registry::{Catalog, ListOptions, Registry, Resource};
+use registry::{
+    Catalog, ListOptions, Registry, Resource,
+    past::{Action, Changes},
+};
 use serde_json::Value;
 
 use super::{
-    Mode, content, is_container, is_definitions,
-    plan::{self, Item, Items, Key},
+    Mode, content, effects, is_container, is_definitions,
+    plan::{self, Item, Items, Key, Run, Task},
 };
-use crate::{limits, selection::is_namespaces};
+use crate::{
+    limits,
+    selection::{self, is_namespaces},
+    wire::Verb,
+};
 
 /// Records of what happened, which nobody wants back.
 const NEVER: [&str; 3] = ["events", "events.events.k8s.io", "leases.coordination.k8s.io"];
@@ -29,7 +36,21 @@ pub struct Gap {
     pub key: Key,
     pub row: Arc<Resource>,
     pub why: String,
+    /// Whether the kind is [`SHORT_LIVED`].
+    pub is_expected: bool,
 }
+
+/// The objects of one kind.
+#[derive(Default)]
+struct Listing {
+    whole: BTreeMap<Key, Value>,
+    /// The [outlines](content::outline) of the objects that were not asked for in full.
+    outlines: BTreeMap<Key, Value>,
+    gaps: Vec<Gap>,
+}
+
+/// Selects the objects that a listing holds in full.
+type Keep = fn(&GroupResource, &Value) -> bool;
 
 pub struct Loader<'a> {
     present: &'a Registry,
@@ -66,103 +87,208 @@ impl<'a> Loader<'a> {
         if then.is_none() && (with_contents || is_container(&root.resource)) {
             return Err(absent());
         }
-        self.items.insert(root.clone(), Item { row, then, now });
+        self.items.insert(root.clone(), Item::new(&row, then, now));
         if !with_contents {
             return Ok(());
         }
-        let namespaced: Vec<Arc<Resource>> = rows.iter().filter(|row| row.namespaced).cloned().collect();
         if is_namespaces(&root.resource) {
-            for row in &namespaced {
+            let mut kinds = stored_rows(&self.present.catalog());
+            kinds.retain(|new| rows.iter().all(|old| old.group_resource() != new.group_resource()));
+            kinds.extend(rows);
+            kinds.retain(|row| row.namespaced);
+            for row in &kinds {
                 self.kind(row, &root.name).await?;
             }
-            return Ok(());
-        }
-        if is_definitions(&root.resource) {
+        } else {
             for row in &rows {
-                if row.group_resource().to_string() == root.name {
+                if is_definitions(&root.resource) && row.group_resource().to_string() == root.name {
                     self.kind(row, "").await?;
                 }
             }
+            self.dependents(&rows).await?;
         }
-        self.dependents(&namespaced).await
+        let after = self.past.revision().unwrap_or_default();
+        for (key, item) in &mut self.items {
+            let may_rerun = item.then.as_ref().is_some_and(|then| {
+                content::runs_once(&key.resource, then)
+                    && content::controller(then).is_none()
+                    && !content::has_finished(&key.resource, then)
+            });
+            if may_rerun && item.now.as_ref().is_none_or(meta::is_terminating) {
+                item.run = run_after(self.present, key, after).await?;
+            }
+        }
+        Ok(())
     }
 
-    /// Loads all objects of a kind, but for those that a controller makes.
+    /// Loads the current objects that [`effects::review`] needs for these tasks.
+    pub async fn affected(&mut self, tasks: &[Task<'_>]) -> Result<Items, Status> {
+        let mut namespaces: BTreeSet<String> = tasks
+            .iter()
+            .filter(|task| effects::needs_present(task))
+            .map(|task| task.key.namespace.clone())
+            .collect();
+        if namespaces.contains("") {
+            namespaces.retain(String::is_empty);
+        }
+        let deletes = tasks.iter().any(|task| task.verb == Verb::Delete);
+        let mut affected = Items::new();
+        for row in stored_rows(&self.present.catalog()) {
+            let resource = row.group_resource();
+            let is_sets = resource.to_string() == effects::STATEFUL_SETS;
+            if resource.resource == "events" || !(deletes || is_sets || content::is_claims(&resource)) {
+                continue;
+            }
+            for namespace in &namespaces {
+                let namespace = if row.namespaced { namespace.as_str() } else { "" };
+                let keep: Keep = if is_sets { |_, _| true } else { |_, _| false };
+                let listing = self.list(false, &row, namespace, keep).await?;
+                for (key, now) in listing.whole.into_iter().chain(listing.outlines) {
+                    affected.insert(key, Item::new(&row, None, Some(now)));
+                }
+            }
+        }
+        Ok(affected)
+    }
+
+    /// Loads all objects of a kind, except derived ones.
     async fn kind(&mut self, row: &Arc<Resource>, namespace: &str) -> Result<(), Status> {
-        let name = row.group_resource().to_string();
-        if NEVER.contains(&name.as_str()) {
+        if NEVER.contains(&row.group_resource().to_string().as_str()) {
             return Ok(());
         }
-        let keep: fn(&Resource, &Value) -> bool = |row, object| {
-            content::holds_state(&row.group_resource(), object) || content::controller(object).is_none()
-        };
-        let (then, unreadable) = match self.list(true, row, namespace, keep).await {
-            Ok(listed) => listed,
-            Err(status) if status.is(Reason::Expired) && SHORT_LIVED.contains(&name.as_str()) => {
-                return Ok(());
-            }
-            Err(status) if status.is(Reason::RequestEntityTooLarge) => return Err(status),
-            Err(status) => {
-                let key = Key::new(row.group_resource(), namespace, "");
-                self.gaps.push(Gap { key, row: row.clone(), why: status.message });
-                return Ok(());
-            }
+        let mut then = match self.past.catalog().get(&row.gvr()) {
+            Some(_) => self.list_past(row, namespace, is_relevant).await?,
+            None => Listing::default(),
         };
         let mut now = match self.present.resource(&row.gvr()).await {
-            Some(_) => self.list(false, row, namespace, keep).await?.0,
-            None => BTreeMap::new(),
+            Some(_) => self.list(false, row, namespace, is_relevant).await?,
+            None => Listing::default(),
         };
-        for gap in unreadable {
-            // What was there and cannot be read was not made since.
-            if now.remove(&gap.key).is_none() || self.mode == Mode::Rollback {
+        for gap in std::mem::take(&mut then.gaps) {
+            // What may have been there and cannot be read was not made since.
+            if gap.key.name.is_empty() {
+                now.whole
+                    .retain(|key, _| !gap.key.namespace.is_empty() && key.namespace != gap.key.namespace);
+            }
+            if now.whole.remove(&gap.key).is_none() || self.mode == Mode::Rollback {
                 self.gaps.push(gap);
             }
         }
-        for (key, then) in then {
-            let item = Item { row: row.clone(), then: Some(then), now: now.remove(&key) };
-            self.items.insert(key, item);
+        // An object that was adopted or orphaned since is an outline on one side only.
+        for (key, then) in then.whole {
+            let now = match now.outlines.contains_key(&key) {
+                true => find(self.present, row, &key).await?,
+                false => now.whole.remove(&key),
+            };
+            self.items.insert(key, Item::new(row, Some(then), now));
         }
-        for (key, now) in now {
-            self.items.insert(key, Item { row: row.clone(), then: None, now: Some(now) });
+        for (key, now) in now.whole {
+            if !then.outlines.contains_key(&key) {
+                self.items.insert(key, Item::new(row, None, Some(now)));
+            }
         }
         Ok(())
     }
 
-    /// Loads what the loaded objects owned in their namespaces, and is missing.
+    /// Loads what the loaded objects owned, if it is missing or about to be deleted.
     async fn dependents(&mut self, rows: &[Arc<Resource>]) -> Result<(), Status> {
-        let namespaces: BTreeSet<String> = self
-            .items
-            .keys()
+        // Volumes own nothing, and their recovery must not depend on the history of every namespace.
+        let mut namespaces: BTreeSet<String> = (self.items.keys())
+            .filter(|key| {
+                !is_definitions(&key.resource) && !selection::is_core(&key.resource, "persistentvolumes")
+            })
             .map(|key| key.namespace.clone())
-            .filter(|namespace| !namespace.is_empty())
             .collect();
-        let mut owned = Items::new();
-        for namespace in namespaces.into_iter().take(limits::DEPENDENTS_NAMESPACES_MAX) {
+        if namespaces.contains("") || namespaces.len() > limits::DEPENDENTS_NAMESPACES_MAX {
+            namespaces = BTreeSet::from([String::new()]);
+        }
+        let mut candidates = Items::new();
+        for namespace in &namespaces {
             for row in rows {
-                let name = row.group_resource().to_string();
-                if NEVER.contains(&name.as_str()) || SHORT_LIVED.contains(&name.as_str()) {
+                if NEVER.contains(&row.group_resource().to_string().as_str())
+                    || !(row.namespaced || namespace.is_empty())
+                {
                     continue;
                 }
-                match self
-                    .list(true, row, &namespace, |_, object| content::owners(object).next().is_some())
-                    .await
-                {
-                    Ok((listed, _)) => {
-                        for (key, then) in listed {
-                            owned.insert(key, Item { row: row.clone(), then: Some(then), now: None });
-                        }
+                let listing = self.list_past(row, namespace, |_, _| false).await?;
+                for (key, then) in listing.outlines {
+                    candidates.insert(key, Item::new(row, Some(then), None));
+                }
+                for gap in listing.gaps {
+                    if !gap.is_expected
+                        && (gap.key.name.is_empty() || find(self.present, row, &gap.key).await?.is_none())
+                    {
+                        self.gaps.push(Gap { why: format!("dependents may be missing: {}", gap.why), ..gap });
                     }
-                    Err(status) if status.is(Reason::Expired) => {}
-                    Err(status) => return Err(status),
                 }
             }
         }
-        for (key, item) in plan::dependents(&self.items, owned) {
-            if !self.items.contains_key(&key) && find(self.present, &item.row, &key).await?.is_none() {
-                self.items.insert(key, item);
+        let mut surviving = BTreeSet::new();
+        for (key, Item { row, then: outline, .. }) in plan::dependents(&self.items, candidates) {
+            if self.items.contains_key(&key)
+                || !outline.is_some_and(|outline| is_relevant(&key.resource, &outline))
+            {
+                continue;
             }
+            let (then, now) = (find(self.past, &row, &key).await?, find(self.present, &row, &key).await?);
+            self.charge(then.iter().chain(&now).map(|object| object.to_string().len()).sum())?;
+            if now.is_some() {
+                surviving.insert(key.clone());
+            }
+            self.items.insert(key, Item::new(&row, then, now));
         }
+        for key in plan::dying(&self.items) {
+            surviving.remove(key);
+        }
+        self.items.retain(|key, _| !surviving.contains(key));
         Ok(())
+    }
+
+    /// Lists a kind at the moment. The parts that cannot be read become gaps.
+    async fn list_past(
+        &mut self,
+        row: &Arc<Resource>,
+        namespace: &str,
+        keep: Keep,
+    ) -> Result<Listing, Status> {
+        let is_short_lived = SHORT_LIVED.contains(&row.group_resource().to_string().as_str());
+        let (mut all, mut scopes) = (Listing::default(), vec![namespace.to_owned()]);
+        while let Some(namespace) = scopes.pop() {
+            let status = match self.list(true, row, &namespace, keep).await {
+                Ok(listing) => {
+                    all.whole.extend(listing.whole);
+                    all.outlines.extend(listing.outlines);
+                    all.gaps.extend(listing.gaps);
+                    continue;
+                }
+                Err(status) if status.is(Reason::RequestEntityTooLarge) => return Err(status),
+                Err(status) => status,
+            };
+            let is_expired = status.is(Reason::Expired);
+            // Retention is per namespace, and one that has lost its past must not hide the others.
+            if is_expired && !is_short_lived && row.namespaced && namespace.is_empty() {
+                scopes = self.past_namespaces().await;
+                if !scopes.is_empty() {
+                    continue;
+                }
+            }
+            let key = Key::new(row.group_resource(), &namespace, "");
+            all.gaps.push(Gap {
+                key,
+                row: row.clone(),
+                why: status.message,
+                is_expected: is_expired && is_short_lived,
+            });
+        }
+        Ok(all)
+    }
+
+    /// The namespaces at the moment; none if they cannot be read.
+    async fn past_namespaces(&mut self) -> Vec<String> {
+        let row = self.past.catalog().rows().iter().find(|row| is_namespaces(&row.group_resource())).cloned();
+        let Some(row) = row else { return Vec::new() };
+        let listing = self.list(true, &row, "", |_, _| false).await.unwrap_or_default();
+        listing.outlines.into_keys().map(|key| key.name).collect()
     }
 
     async fn list(
@@ -170,42 +296,94 @@ impl<'a> Loader<'a> {
         is_past: bool,
         row: &Arc<Resource>,
         namespace: &str,
-        keep: fn(&Resource, &Value) -> bool,
-    ) -> Result<(BTreeMap<Key, Value>, Vec<Gap>), Status> {
+        keep: Keep,
+    ) -> Result<Listing, Status> {
         let scope = Scope { resource: row.gvr(), namespace: namespace.to_owned() };
         let key = |namespace: &str, name: &str| Key::new(row.group_resource(), namespace, name);
         let mut options = ListOptions { limit: limits::LIST_PAGE, ..ListOptions::default() };
-        let (mut objects, mut gaps) = (BTreeMap::new(), Vec::new());
+        let mut listing = Listing::default();
         loop {
             let (page, unreadable) = match is_past {
                 true => self.past.list_past(&scope, &options).await?,
                 false => (self.present.list(&scope, &options).await?, Vec::new()),
             };
             for one in unreadable {
-                gaps.push(Gap { key: key(&one.namespace, &one.name), row: row.clone(), why: one.why });
+                listing.gaps.push(Gap {
+                    key: key(&one.namespace, &one.name),
+                    row: row.clone(),
+                    why: one.why,
+                    is_expected: false,
+                });
             }
             for encoded in &page.items {
                 let object: Value =
                     serde_json::from_slice(&encoded.json.bytes()).map_err(Status::internal)?;
-                if keep(row, &object) && !(is_past && meta::is_terminating(&object)) {
-                    self.bytes += encoded.json.len();
-                    objects.insert(key(&encoded.namespace, &encoded.name), object);
+                let key = key(&encoded.namespace, &encoded.name);
+                if is_past && meta::is_terminating(&object) {
+                    continue;
                 }
-                if self.bytes > limits::LOADED_BYTES_MAX {
-                    let why = format!(
-                        "the objects have more than {} MiB: restore them one by one",
-                        limits::LOADED_BYTES_MAX >> 20
-                    );
-                    return Err(Status::failure(Reason::RequestEntityTooLarge, why));
+                if keep(&key.resource, &object) {
+                    self.charge(encoded.json.len())?;
+                    listing.whole.insert(key, object);
+                } else {
+                    let outline = content::outline(&object);
+                    self.charge(outline.to_string().len())?;
+                    listing.outlines.insert(key, outline);
                 }
             }
             if page.continue_token.is_empty() {
-                return Ok((objects, gaps));
+                return Ok(listing);
             }
             options.continue_token = page.continue_token;
             tokio::task::yield_now().await;
         }
     }
+
+    fn charge(&mut self, bytes: usize) -> Result<(), Status> {
+        self.bytes += bytes;
+        if self.bytes <= limits::LOADED_BYTES_MAX {
+            return Ok(());
+        }
+        let why = format!(
+            "the objects have more than {} MiB: restore them one by one",
+            limits::LOADED_BYTES_MAX >> 20
+        );
+        Err(Status::failure(Reason::RequestEntityTooLarge, why))
+    }
+}
+
+/// Whether a plan can have a step for the object. A paused Deployment needs its ReplicaSets restored.
+fn is_relevant(resource: &GroupResource, object: &Value) -> bool {
+    !content::is_derived(resource, object) || content::is_active_replica_set(resource, object)
+}
+
+/// Whether any Job or pod of this name finished after a revision. A pod that exits because it is being deleted does not count.
+async fn run_after(registry: &Registry, key: &Key, after: i64) -> Result<Run, Status> {
+    let Key { resource, namespace, name } = key.clone();
+    let mut asked = Changes { resource: Some(resource), namespace, name, after, ..Changes::default() };
+    let mut run = Run::Unknown;
+    for _ in 0..limits::RUN_PAGES_MAX {
+        let page = match registry.changes(&asked).await {
+            // An external store lists no changes.
+            Err(status) if status.is(Reason::NotFound) => break,
+            page => page?,
+        };
+        for change in page.changes {
+            let Some(before) = change.before else { continue };
+            let before: Value = serde_json::from_slice(&before).map_err(Status::internal)?;
+            if !meta::is_terminating(&before) && content::has_finished(&key.resource, &before) {
+                return Ok(Run::Finished);
+            }
+            if change.action == Action::Deleted {
+                run = Run::Unfinished;
+            }
+        }
+        match page.next {
+            Some(until) => asked.until = until,
+            None => return Ok(run),
+        }
+    }
+    Ok(Run::Unknown)
 }
 
 /// One row for each place in the store. It is of the stored version if that is served: another may need a webhook that is gone too.

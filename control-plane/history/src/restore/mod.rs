@@ -2,8 +2,12 @@
 
 mod apply;
 mod content;
+mod credentials;
+mod effects;
 mod load;
 mod plan;
+#[cfg(test)]
+mod tests;
 
 use api::{GroupResource, Reason, Status};
 use apiserver::endpoint::{Access, Call};
@@ -65,10 +69,20 @@ pub async fn run(access: &Access, call: &Call, mode: Mode) -> Result<Report, Sta
     let planned_at = registry.resolve(Moment::Revision(0)).await?.revision;
     let mut loader = Loader::new(registry, &past, mode);
     Box::pin(loader.load(&root, is_namespace)).await?;
-    let Loader { items, gaps, .. } = loader;
+    let (items, gaps) = (std::mem::take(&mut loader.items), std::mem::take(&mut loader.gaps));
 
     let intent = Intent { mode, prune: query.flag("prune"), root: &root };
     let tasks = plan::plan(&items, intent);
+    if let Some(key) = plan::obstacle(&items, &tasks) {
+        let may_list = rights.require("list", &key.resource, &key.namespace, "").await.is_ok();
+        let name = if may_list { key.to_string() } else { "a dependent".to_owned() };
+        let why = format!(
+            "{name} is still being deleted with its owner: try again when it is gone, or has no ownerReferences"
+        );
+        return Err(Status::failure(Reason::Conflict, why));
+    }
+    let present = Box::pin(loader.affected(&tasks)).await?;
+    let tasks = effects::review(tasks, &items, &present);
     let dry_run = query.flag("dryRun");
     let mut writer = Writer::new(access, &call.caller, rights, &root, oldest, dry_run);
     if let Some(since) = since {

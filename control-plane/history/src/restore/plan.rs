@@ -10,7 +10,7 @@ use api::{GroupResource, meta};
 use registry::Resource;
 use serde_json::Value;
 
-use super::{Mode, content};
+use super::{Mode, content, credentials, is_container, is_definitions};
 use crate::{
     fields::{self, View},
     limits,
@@ -38,7 +38,7 @@ const ORDER: [&str; 14] = [
 ];
 
 /// Which object.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Key {
     pub resource: GroupResource,
     pub namespace: String,
@@ -63,6 +63,22 @@ pub struct Item {
     pub row: Arc<Resource>,
     pub then: Option<Value>,
     pub now: Option<Value>,
+    pub run: Run,
+}
+
+impl Item {
+    pub fn new(row: &Arc<Resource>, then: Option<Value>, now: Option<Value>) -> Self {
+        Self { row: row.clone(), then, now, run: Run::Unfinished }
+    }
+}
+
+/// How far a Job or a pod got between the moment and its deletion.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Run {
+    Unfinished,
+    Finished,
+    /// Its changes are not available.
+    Unknown,
 }
 
 pub type Items = BTreeMap<Key, Item>;
@@ -83,15 +99,73 @@ pub struct Task<'a> {
     pub item: &'a Item,
     pub verb: Verb,
     pub fields: Fields,
-    pub note: Option<String>,
+    pub notes: Vec<String>,
+    /// What the task cannot restore.
+    pub shortfall: Option<String>,
+    /// The state to restore, if the earlier one would lose data.
+    pub amended: Option<Value>,
+    /// The objects for whose sake the task was amended or refused.
+    pub spared: Vec<&'a Key>,
+    /// The dependents that the garbage collector deletes after this task.
+    pub collected: Vec<(&'a Key, &'a Item)>,
+}
+
+impl<'a> Task<'a> {
+    fn new(key: &'a Key, item: &'a Item, verb: Verb) -> Self {
+        Self {
+            key,
+            item,
+            verb,
+            fields: Fields::default(),
+            notes: Vec::new(),
+            shortfall: None,
+            amended: None,
+            spared: Vec::new(),
+            collected: Vec::new(),
+        }
+    }
+
+    /// Leaves the object alone, by design.
+    fn skip(&mut self, why: &str) {
+        (self.verb, self.fields, self.notes) = (Verb::Skip, Fields::default(), vec![why.to_owned()]);
+    }
+
+    /// Leaves the object alone, which makes the restore incomplete.
+    pub fn refuse(&mut self, why: &str) {
+        self.skip(why);
+        self.shortfall = self.notes.pop();
+    }
+
+    /// Restores another state than the earlier one, which makes the restore incomplete.
+    pub fn amend(&mut self, state: Value, why: &str) {
+        if let Some(now) = &self.item.now {
+            self.fields = changes(&self.key.resource, &state, now);
+            if self.fields.changes.is_empty() {
+                self.verb = Verb::Skip;
+            }
+        }
+        (self.amended, self.shortfall) = (Some(state), Some(why.to_owned()));
+    }
 }
 
 /// Creations and updates with owners before their dependents, and then deletions.
 pub fn plan<'a>(items: &'a Items, intent: Intent<'_>) -> Vec<Task<'a>> {
     let by_uid: HashMap<&str, &Value> =
         items.values().filter_map(|item| item.then.as_ref()).map(|then| (meta::uid(then), then)).collect();
-    let mut tasks: Vec<Task<'a>> =
-        items.iter().filter_map(|(key, item)| decide(key, item, items, intent)).collect();
+    let (dying, releases) = (dying(items), newer_releases(items, intent));
+    let mut tasks: Vec<Task<'a>> = items
+        .iter()
+        .filter_map(|(key, item)| decide(key, item, items, intent, dying.contains(key)))
+        .collect();
+    for task in tasks.iter_mut().filter(|task| task.verb != Verb::Skip) {
+        match task.item.then.as_ref().and_then(content::helm_release) {
+            Some(release) if task.key != intent.root && releases.contains(release) => {
+                task.skip("Helm has a newer revision of this release, and two would be marked as deployed");
+            }
+            Some(_) => {}
+            None => guard_credentials(task, items, intent),
+        }
+    }
     tasks.sort_by_cached_key(|task| {
         // A controller that finds no claim or password makes an empty or a new one, so these come before their owners.
         let then = task.item.then.as_ref().filter(|then| !content::holds_state(&task.key.resource, then));
@@ -102,52 +176,185 @@ pub fn plan<'a>(items: &'a Items, intent: Intent<'_>) -> Vec<Task<'a>> {
     tasks
 }
 
-fn decide<'a>(key: &'a Key, item: &'a Item, items: &Items, intent: Intent<'_>) -> Option<Task<'a>> {
-    let task = |verb| Task { key, item, verb, fields: Fields::default(), note: None };
-    let skip = |note: &str| Some(Task { note: Some(note.to_owned()), ..task(Verb::Skip) });
+fn decide<'a>(
+    key: &'a Key,
+    item: &'a Item,
+    items: &Items,
+    intent: Intent<'_>,
+    is_dying: bool,
+) -> Option<Task<'a>> {
     let (is_named, resource) = (key == intent.root, &key.resource);
-    let object = item.then.as_ref().or(item.now.as_ref())?;
     if !is_named && is_automatic(key, items) {
         return None;
     }
-    let is_controlled = content::controller(object).is_some();
-    match (&item.then, &item.now) {
-        (Some(then), None) => match content::controller(then) {
-            Some(owner) if !content::holds_state(resource, then) => {
-                let (kind, name) = (owner["kind"].as_str()?, owner["name"].as_str()?);
-                skip(&format!("{kind} {name} makes what it needs itself")).filter(|_| is_named)
+    let is_controlled = |object: &Value| !is_named && content::controller(object).is_some();
+    match (&item.then, item.now.as_ref().filter(|_| !is_dying)) {
+        (Some(then), None) => {
+            let mut task = creation(Task::new(key, item, Verb::Create), then, items, is_named)?;
+            if is_dying && task.verb == Verb::Create {
+                task.refuse("it is still being deleted: try again when it is gone");
             }
-            _ if content::has_finished(resource, then) && !is_named => {
-                skip("it had finished, and would run again: undelete it by name for that")
-            }
-            _ => Some(task(Verb::Create)),
-        },
-        // Creating it fails and says why.
-        (Some(_), Some(now)) if meta::is_terminating(now) => Some(task(Verb::Create)),
+            Some(task)
+        }
         (Some(then), Some(now)) => {
-            if let Some(volume) =
-                content::volume(resource, then).filter(|old| content::volume(resource, now) != Some(*old))
-            {
-                return skip(&format!(
+            let mut task = Task::new(key, item, Verb::Update);
+            if let Some(volume) = content::volume(resource, then).filter(|old| {
+                content::volume(resource, now) != Some(*old) && content::holds_state(resource, then)
+            }) {
+                task.refuse(&format!(
                     "a new claim has its name: to get the volume {volume} back, stop its pods, delete the claim and undelete it as of this moment"
                 ));
+                return Some(task);
             }
-            if intent.mode == Mode::Undelete || (is_controlled && !is_named) {
+            if intent.mode == Mode::Undelete || is_controlled(then) {
                 return None;
             }
-            let view = View { with_status: false, hides_values: is_secrets(resource) };
-            let fields = fields::compare(now, &content::for_update(resource, then, now), view);
-            (!fields.changes.is_empty()).then(|| Task { fields, ..task(Verb::Update) })
+            task.fields = changes(resource, then, now);
+            task.notes.extend(caveat(resource, then, now).map(str::to_owned));
+            if task.fields.changes.is_empty() {
+                task.verb = Verb::Skip;
+            }
+            (task.verb == Verb::Update || !task.notes.is_empty()).then_some(task)
         }
-        (None, Some(now)) if intent.mode == Mode::Undelete || meta::is_terminating(now) => None,
-        (None, Some(_)) if is_controlled && !is_named => None,
-        (None, Some(_)) if content::is_claims(resource) => {
-            skip("it was made since; a rollback deletes no data")
+        (None, Some(now)) if intent.mode == Mode::Rollback && !is_controlled(now) => {
+            let mut task = Task::new(key, item, Verb::Delete);
+            if content::is_claims(resource) || content::holds_data(resource, now) {
+                task.skip("it was made since; a rollback deletes no data");
+            } else if !intent.prune {
+                task.skip("it was made since, and only pruning deletes it");
+            }
+            Some(task)
         }
-        (None, Some(_)) if intent.prune => Some(task(Verb::Delete)),
-        (None, Some(_)) => skip("it was made since, and only pruning deletes it"),
-        (None, None) => None,
+        (None, _) => None,
     }
+}
+
+/// Decides about an object that is missing.
+fn creation<'a>(mut task: Task<'a>, then: &Value, items: &Items, is_named: bool) -> Option<Task<'a>> {
+    let (key, run) = (task.key, task.item.run);
+    let resource = &key.resource;
+    // A StatefulSet hands a claim to its pod just before it scales down, so a named claim returns whoever owned it.
+    let is_irreplaceable = content::holds_state(resource, then) || (is_named && content::is_claims(resource));
+    if let Some(owner) = content::controller(then).filter(|_| !is_irreplaceable) {
+        let (kind, name) = (owner["kind"].as_str()?, owner["name"].as_str()?);
+        let why = format!("it is left to its controller, {kind} {name}");
+        let deployment =
+            items.get(&Key::new(selection::resource("apps", "deployments"), &key.namespace, name));
+        if is_named {
+            task.refuse(&why);
+        } else if content::is_active_replica_set(resource, then)
+            && kind == "Deployment"
+            && deployment.is_some_and(returns_paused)
+        {
+            task.notes.push(format!("Deployment {name} is paused and would not create it"));
+        } else if content::is_derived(resource, then) {
+            return None;
+        } else {
+            task.skip(&why);
+        }
+    } else if !is_named && is_container(resource) {
+        task.refuse("undelete it by name, so that its contents return too");
+    } else if !is_named && (run == Run::Finished || content::has_finished(resource, then)) {
+        task.skip("it had finished, and would run again: undelete it by name for that");
+    } else if !is_named && run == Run::Unknown {
+        task.refuse("the history does not show whether it finished: undelete it by name to run it again");
+    } else if content::runs_once(resource, then) {
+        task.notes.push("it runs again from the start".to_owned());
+    }
+    Some(task)
+}
+
+/// Whether a Deployment is created in a paused state, by this restore or by an interrupted one.
+fn returns_paused(deployment: &Item) -> bool {
+    let is_paused = |state: &Value| state["spec"]["paused"] == true;
+    let Some(then) = deployment.then.as_ref().filter(|then| is_paused(then)) else { return false };
+    match &deployment.now {
+        Some(now) => is_paused(now) && now["status"]["replicas"].as_i64().unwrap_or(0) == 0,
+        None => content::controller(then).is_none(),
+    }
+}
+
+fn changes(resource: &GroupResource, then: &Value, now: &Value) -> Fields {
+    let view = View { with_status: false, hides_values: is_secrets(resource) };
+    fields::compare(now, &content::for_update(resource, then, now), view)
+}
+
+/// A consequence of an update that its changed fields do not show.
+fn caveat(resource: &GroupResource, then: &Value, now: &Value) -> Option<&'static str> {
+    let differs = |field: &str| then["spec"][field] != now["spec"][field];
+    if content::is_claims(resource) && differs("resources") {
+        Some("it keeps its current size, because a claim cannot shrink")
+    } else if is_definitions(resource) && differs("versions") {
+        Some("WARNING: its objects lose the fields that the earlier schema does not have")
+    } else if then["kind"] == "Deployment" && then["spec"]["paused"] == true && differs("template") {
+        Some("it is paused, so its pods do not change until it is resumed")
+    } else {
+        None
+    }
+}
+
+/// Skips or flags a write that can undo a revocation.
+fn guard_credentials(task: &mut Task<'_>, items: &Items, intent: Intent<'_>) {
+    let (key, item) = (task.key, task.item);
+    let (then, now) = (item.then.as_ref(), item.now.as_ref());
+    // The service accounts of a recreated namespace have new UIDs, which no earlier token matches.
+    let is_namespace_new =
+        selection::is_namespaces(&intent.root.resource) && items[intent.root].now.is_none();
+    if !credentials::is_record(key) && (is_namespace_new || !credentials::is_revoked_token(then, now)) {
+        task.notes.extend(then.and_then(|then| credentials::warning(key, then, now)).map(str::to_owned));
+    } else if key == intent.root {
+        task.notes.push("WARNING: this can make revoked credentials valid again".to_owned());
+    } else {
+        task.skip("it controls access to the cluster, and its earlier state could readmit revoked credentials: name it to restore it");
+    }
+}
+
+/// The Helm releases that keep a revision from after the moment.
+fn newer_releases<'a>(items: &'a Items, intent: Intent<'_>) -> HashSet<&'a str> {
+    let release = |item: &'a Item| {
+        let now = item.now.as_ref()?;
+        let stays_newer = match intent.mode {
+            Mode::Undelete => item.then.as_ref().is_none_or(|then| then["data"] != now["data"]),
+            Mode::Rollback => item.then.is_none() && !intent.prune,
+        };
+        content::helm_release(now).filter(|_| stays_newer)
+    };
+    items.values().filter_map(release).collect()
+}
+
+/// The objects that are terminating, or that the garbage collector is about to delete because their owners are gone.
+pub fn dying(items: &Items) -> HashSet<&Key> {
+    let mut gone: HashSet<&str> =
+        items.values().filter_map(|item| item.then.as_ref()).map(meta::uid).collect();
+    let existing = || items.iter().filter_map(|(key, item)| Some((key, item.now.as_ref()?)));
+    for (_, now) in existing() {
+        gone.remove(meta::uid(now));
+    }
+    let mut dying = HashSet::new();
+    for _ in 0..limits::OWNER_DEPTH_MAX {
+        for (key, now) in existing() {
+            let is_abandoned = content::owners(now).next().is_some()
+                && content::owner_uids(now).all(|uid| gone.contains(uid));
+            if is_abandoned || meta::is_terminating(now) {
+                gone.insert(meta::uid(now));
+                dying.insert(key);
+            }
+        }
+    }
+    dying
+}
+
+/// A claim or Secret that is still being deleted, although the plan creates its owner. The owner would replace it with an empty one.
+pub fn obstacle<'a>(items: &'a Items, tasks: &[Task<'_>]) -> Option<&'a Key> {
+    let created = tasks.iter().filter(|task| task.verb == Verb::Create);
+    let created: HashSet<&str> = created.filter_map(|task| task.item.then.as_ref()).map(meta::uid).collect();
+    let is_needed = |key: &&Key| {
+        items[*key].then.as_ref().is_some_and(|then| {
+            content::holds_state(&key.resource, then)
+                && content::owner_uids(then).any(|uid| created.contains(uid))
+        })
+    };
+    dying(items).into_iter().filter(is_needed).min()
 }
 
 /// Whether the cluster makes it without naming an owner.
@@ -193,102 +400,4 @@ pub fn dependents(owners: &Items, mut candidates: Items) -> Items {
         candidates = rest;
     }
     found
-}
-
-#[cfg(test)]
-mod tests {
-    use registry::Catalog;
-    use serde_json::json;
-
-    use super::*;
-
-    /// An object whose UID is its name. An owner with `!` in front is its controller.
-    fn object(name: &str, owner: &str, spec: Value) -> Value {
-        let uid = owner.trim_start_matches('!');
-        let reference =
-            json!({"kind": "Owner", "name": uid, "uid": uid, "controller": owner.starts_with('!')});
-        let owners = if owner.is_empty() { json!([]) } else { json!([reference]) };
-        json!({"metadata": {"name": name, "uid": name, "ownerReferences": owners}, "spec": spec})
-    }
-
-    fn items(all: Vec<(&str, Option<Value>, Option<Value>)>) -> Items {
-        let catalog = Catalog::builtin();
-        let item = |(plural, then, now): (&str, Option<Value>, Option<Value>)| {
-            let row = catalog.rows().iter().find(|row| row.plural == plural).unwrap().clone();
-            let name = meta::name(then.as_ref().or(now.as_ref()).unwrap()).to_owned();
-            (Key { resource: row.group_resource(), namespace: "a".into(), name }, Item { row, then, now })
-        };
-        all.into_iter().map(item).collect()
-    }
-
-    fn steps(items: &Items, mode: Mode, prune: bool, named: &str) -> Vec<String> {
-        let root = items.keys().find(|key| key.name == named).unwrap();
-        let tasks = plan(items, Intent { mode, prune, root });
-        tasks.iter().map(|task| format!("{:?} {}", task.verb, task.key.name)).collect()
-    }
-
-    fn gone<'a>(plural: &'a str, name: &str, owner: &str) -> (&'a str, Option<Value>, Option<Value>) {
-        (plural, Some(object(name, owner, json!({}))), None)
-    }
-
-    #[test]
-    fn a_namespace_returns_in_order_and_without_what_controllers_make() {
-        let mut done = object("migration", "", json!({}));
-        done["status"] = json!({"conditions": [{"type": "Complete", "status": "True"}]});
-        let all = items(vec![
-            gone("resourcequotas", "quota", ""),
-            gone("configmaps", "of-db", "db"),
-            gone("configmaps", "kube-root-ca.crt", ""),
-            gone("statefulsets", "db", ""),
-            gone("pods", "db-0", "!db"),
-            gone("persistentvolumeclaims", "data-db-0", "!db"),
-            gone("secrets", "password", "!db"),
-            ("services", Some(object("svc", "", json!({"selector": {"a": "b"}}))), None),
-            gone("endpoints", "svc", ""),
-            ("jobs", Some(done), None),
-            gone("namespaces", "a", ""),
-        ]);
-        let expected = [
-            "Create a",
-            "Create password",
-            "Create data-db-0",
-            "Create svc",
-            "Create db",
-            "Skip migration",
-            "Create quota",
-            "Create of-db",
-        ];
-        assert_eq!(steps(&all, Mode::Undelete, false, "a"), expected);
-        assert!(steps(&all, Mode::Undelete, false, "migration").contains(&"Create migration".to_owned()));
-        assert!(steps(&all, Mode::Undelete, false, "db-0").contains(&"Skip db-0".to_owned()));
-    }
-
-    #[test]
-    fn only_a_rollback_changes_what_exists_and_only_pruning_deletes() {
-        let with =
-            |name: &str, owner: &str, replicas: i64| Some(object(name, owner, json!({"replicas": replicas})));
-        let all = items(vec![
-            ("deployments", with("web", "", 1), with("web", "", 2)),
-            ("deployments", with("same", "", 1), with("same", "", 1)),
-            ("secrets", with("renewed", "!web", 1), with("renewed", "!web", 2)),
-            ("configmaps", None, with("new", "", 1)),
-            ("persistentvolumeclaims", None, with("data", "", 1)),
-        ]);
-        assert!(steps(&all, Mode::Undelete, true, "same").is_empty());
-        assert_eq!(steps(&all, Mode::Rollback, false, "same"), ["Skip new", "Skip data", "Update web"]);
-        assert_eq!(steps(&all, Mode::Rollback, true, "same"), ["Skip data", "Update web", "Delete new"]);
-    }
-
-    #[test]
-    fn dependents_are_found_through_others_and_a_cycle_ends() {
-        let candidates = items(vec![
-            gone("statefulsets", "set", "!db"),
-            gone("persistentvolumeclaims", "data", "!set"),
-            gone("configmaps", "x", "y"),
-            gone("configmaps", "y", "x"),
-        ]);
-        assert_eq!(steps(&candidates, Mode::Undelete, false, "x"), ["Create data", "Create x", "Create y"]);
-        let found = dependents(&items(vec![gone("deployments", "db", "")]), candidates);
-        assert_eq!(found.keys().map(|key| key.name.as_str()).collect::<Vec<_>>(), ["data", "set"]);
-    }
 }

@@ -112,7 +112,9 @@ export function Restore({
             <p class="muted">
               {writes(all)
                 ? "Nothing has been changed yet. A dry run gave these steps:"
-                : "There is nothing to do."}
+                : all.length
+                  ? "Nothing would be restored:"
+                  : "There is nothing to do."}
             </p>
             <ol class="steps">
               {all.slice(0, STEPS_SHOWN).map((step) => (
