@@ -17,6 +17,8 @@
 //! fail or end. For nodes with other labels, sizes or lifetimes, run a [`simulated::Machine`] of your own.
 
 mod builder;
+#[cfg(test)]
+mod history_tests;
 mod limits;
 mod manifests;
 mod nodes;

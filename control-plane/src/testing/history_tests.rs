@@ -1,0 +1,174 @@
+//! Undelete and rollback against the real API server and controllers.
+
+use std::sync::Arc;
+
+use apiserver::{Pem, pki};
+use history::wire::{History, Report};
+use http::Method;
+use registry::{Caller, Registry};
+use serde_json::{Value, json};
+use store_client::memory::MemoryKv;
+use tokio_util::sync::CancellationToken;
+
+use super::{Cluster, wait_for};
+use crate::ControlPlane;
+
+const CORE: &str = "/api/v1/namespaces/default";
+const APPS: &str = "/apis/apps/v1/namespaces/default";
+
+struct Fixture {
+    client: kube::Client,
+    _cluster: Cluster,
+}
+
+impl Fixture {
+    async fn start(retention: &[&str]) -> Self {
+        let rules: Vec<String> = retention.iter().map(ToString::to_string).collect();
+        let server = ControlPlane::builder().configure(|options| options.history_retention = rules);
+        let cluster = Cluster::builder().control_plane(server).nodes(1).start().await.unwrap();
+        Self { client: cluster.client().unwrap(), _cluster: cluster }
+    }
+
+    async fn send(&self, method: &str, path: &str, body: Value) -> kube::Result<Value> {
+        let media = if method == "PATCH" { "application/apply-patch+yaml" } else { "application/json" };
+        let body = if body.is_null() { Vec::new() } else { body.to_string().into_bytes() };
+        let request = http::Request::builder().method(method).uri(path).header("content-type", media);
+        self.client.request(request.body(body).unwrap()).await
+    }
+
+    async fn call(&self, method: &str, path: &str) -> Value {
+        self.send(method, path, Value::Null).await.unwrap()
+    }
+
+    /// Applies an object server-side, as Helm does.
+    async fn apply(&self, path: &str, mut object: Value) -> Value {
+        object["metadata"]["name"] = path.rsplit('/').next().into();
+        self.send("PATCH", &format!("{path}?fieldManager=helm"), object).await.unwrap()
+    }
+
+    /// Waits until a field has a value. All fields of a missing object are null.
+    async fn wait(&self, path: &str, pointer: &'static str, expected: Value) {
+        let expected = &expected;
+        let check = move || async move {
+            let object = self.send("GET", path, Value::Null).await.unwrap_or_default();
+            (object.pointer(pointer).unwrap_or(&Value::Null) == expected).then_some(())
+        };
+        wait_for(pointer, check).await.unwrap();
+    }
+
+    /// Runs a restore and checks that it does what its dry run said.
+    async fn restore(&self, request: &str) -> Report {
+        let path = format!("/kontiki/v1/{request}&namespace=default");
+        let planned = self.call("POST", &format!("{path}&dryRun=true")).await;
+        let done = self.call("POST", &path).await;
+        assert_eq!(planned["steps"], done["steps"]);
+        serde_json::from_value(done).unwrap()
+    }
+}
+
+fn workload(kind: &str, image: &str, mut spec: Value) -> Value {
+    spec["selector"] = json!({"matchLabels": {"app": "a"}});
+    spec["template"] = json!({"metadata": {"labels": {"app": "a"}}, "spec": {"containers": [{"name": "c", "image": image}]}});
+    json!({"apiVersion": "apps/v1", "kind": kind, "spec": spec})
+}
+
+#[tokio::test]
+async fn server_side_apply_continues_after_a_restore() {
+    let (fixture, path) = (Fixture::start(&[]).await, format!("{CORE}/configmaps/a"));
+    let map = |data: Value| json!({"apiVersion": "v1", "kind": "ConfigMap", "data": data});
+    fixture.apply(&path, map(json!({"v": "1", "debug": "on"}))).await;
+    fixture.apply(&path, map(json!({"v": "2"}))).await;
+    fixture.restore("rollback?resource=cm&name=a").await;
+    let next = json!({"v": "3", "trace": "on"});
+    assert_eq!(fixture.apply(&path, map(next.clone())).await["data"], next);
+    fixture.call("DELETE", &path).await;
+    fixture.restore("undelete?resource=cm&name=a").await;
+    assert_eq!(fixture.apply(&path, map(json!({"v": "4"}))).await["data"], json!({"v": "4"}));
+}
+
+#[tokio::test]
+async fn a_paused_deployment_returns_with_the_pods_that_it_had() {
+    let (fixture, path) = (Fixture::start(&[]).await, format!("{APPS}/deployments/a"));
+    let pods = format!("{CORE}/pods");
+    fixture.apply(&path, workload("Deployment", "released", json!({}))).await;
+    fixture.wait(&path, "/status/readyReplicas", json!(1)).await;
+    fixture.apply(&path, workload("Deployment", "draft", json!({"paused": true}))).await;
+    fixture.call("DELETE", &path).await;
+    fixture.wait(&pods, "/items", json!([])).await;
+    assert!(fixture.restore("undelete?resource=deploy&name=a").await.complete);
+    fixture.wait(&path, "/status/readyReplicas", json!(1)).await;
+    fixture.wait(&pods, "/items/0/spec/containers/0/image", json!("released")).await;
+}
+
+#[tokio::test]
+async fn a_rollback_that_scales_down_keeps_the_claims() {
+    let (fixture, path) = (Fixture::start(&[]).await, format!("{APPS}/statefulsets/a"));
+    let claim = json!({"metadata": {"name": "data"}, "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}}});
+    for replicas in [0, 1] {
+        let spec = json!({"replicas": replicas, "volumeClaimTemplates": [claim], "persistentVolumeClaimRetentionPolicy": {"whenScaled": "Delete"}});
+        fixture.apply(&path, workload("StatefulSet", "db", spec)).await;
+    }
+    fixture.wait(&path, "/status/replicas", json!(1)).await;
+    let report = fixture.restore("rollback?resource=sts&name=a").await;
+    assert!(!report.complete && report.steps[0].partial, "{report:?}");
+    fixture.wait(&format!("{CORE}/pods"), "/items", json!([])).await;
+    let claim = fixture.call("GET", &format!("{CORE}/persistentvolumeclaims/data-a-0")).await;
+    assert!(claim["metadata"]["ownerReferences"].is_null(), "{claim}");
+}
+
+#[tokio::test]
+async fn a_job_that_finished_after_the_moment_is_not_rerun() {
+    // Without a list of changes the outcome is unknown, and both commands say so.
+    for retention in [&[][..], &["jobs.batch=0"]] {
+        let (fixture, path) = (Fixture::start(retention).await, "/apis/batch/v1/namespaces/default/jobs/a");
+        let pod = json!({"restartPolicy": "Never", "containers": [{"name": "c", "image": "pay"}]});
+        let spec = json!({"completions": 0, "ttlSecondsAfterFinished": 0, "template": {"spec": pod}});
+        let job = fixture.apply(path, json!({"apiVersion": "batch/v1", "kind": "Job", "spec": spec})).await;
+        fixture.wait(path, "/metadata", Value::Null).await;
+        let report = fixture.restore(&format!("undelete?to={}", api::meta::resource_version(&job))).await;
+        assert_eq!(report.steps[0].action, history::wire::Verb::Skip, "{report:?}");
+        assert_eq!(report.complete, retention.is_empty());
+        let history: History =
+            serde_json::from_value(fixture.call("GET", "/kontiki/v1/history?namespace=default").await)
+                .unwrap();
+        assert_eq!(history.gaps.is_empty(), retention.is_empty(), "{:?}", history.gaps);
+    }
+}
+
+#[tokio::test]
+async fn a_gap_is_reported_in_its_own_namespace_only() {
+    let (kv, shutdown) = (Arc::new(MemoryKv::new()), CancellationToken::new());
+    let _stop = shutdown.clone().drop_guard();
+    let registry = Registry::start(kv.clone(), registry::Options::default(), shutdown.clone()).await.unwrap();
+    let authority = pki::Authority::create("test").unwrap();
+    let serving = authority.issue_server("test", &[], &["localhost".into()], &[]).unwrap();
+    let mut options = apiserver::Options::default();
+    options.bind = ([127, 0, 0, 1], 0).into();
+    options.certificate = Pem::Inline(serving.certificate);
+    options.key = Pem::Inline(serving.key);
+    options.client_ca = Pem::Inline(authority.certificate().into());
+    options.service_account_keys = vec![Pem::Inline(pki::signing_key().unwrap())];
+    let server = apiserver::Server::bind(options, registry.clone()).await.unwrap();
+    let handle = server.handle();
+    tokio::spawn(server.run(shutdown));
+    handle.ready().await.unwrap();
+    registry::bootstrap::ensure(&registry).await.unwrap();
+    let (access, admin) = (handle.access(), Caller::new("admin", &["system:masters"]));
+    history::serve(&access);
+
+    for (namespace, is_whole) in [("default", false), ("kube-public", true)] {
+        let (maps, owner) =
+            (format!("/api/v1/namespaces/{namespace}/configmaps"), json!({"metadata": {"name": "a"}}));
+        let call = async |method, path: String| access.json(&admin, method, &path, None).await.unwrap();
+        access.json(&admin, Method::POST, &maps, Some(&owner)).await.unwrap();
+        call(Method::DELETE, format!("{maps}/a")).await;
+        kv.forget("/registry/core/secrets/default/", kv.revision());
+        let report =
+            call(Method::POST, format!("/kontiki/v1/undelete?resource=cm&name=a&namespace={namespace}"))
+                .await;
+        assert!(report["complete"] == is_whole && report["steps"][0]["action"] == "create", "{report}");
+        let history =
+            call(Method::GET, format!("/kontiki/v1/history?resource=secrets&namespace={namespace}")).await;
+        assert_eq!(history["gaps"] == json!([]), is_whole, "{history}");
+    }
+}
