@@ -200,6 +200,9 @@ pub const FOUNDED_PATIENCE: Duration = Duration::from_secs(2);
 /// How often a joining member asks each member before it gives up.
 pub const JOIN_ATTEMPTS: u32 = 5;
 
+/// How long a member may answer without progress before the leader checks whether its log was reverted.
+pub const REVERTED_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
 /// Bytes a gRPC request may have beyond the limit on requests, for framing; etcd's value.
 pub const GRPC_OVERHEAD_BYTES: usize = 512 << 10;
 

@@ -7,6 +7,7 @@ use tonic::{Request, Response, Status};
 
 use super::{Answer, Api, error};
 use crate::member::Verdict;
+use crate::member::background::reverted_logs::LAST_INDEX;
 use crate::mvcc::Revisions;
 
 impl Api {
@@ -23,7 +24,9 @@ impl Api {
 impl pb::members_server::Members for Api {
     async fn level(&self, request: Request<pb::LevelRequest>) -> Answer<pb::LevelResponse> {
         self.check_cluster(request.into_inner().cluster_id)?;
-        Ok(Response::new(pb::LevelResponse { known: self.handle.machine().known_level().0 }))
+        let mut response = Response::new(pb::LevelResponse { known: self.handle.machine().known_level().0 });
+        response.metadata_mut().insert(LAST_INDEX, self.handle.raft().status().last_index.0.into());
+        Ok(response)
     }
 
     async fn state_hash(&self, request: Request<pb::StateHashRequest>) -> Answer<pb::StateHashResponse> {

@@ -275,3 +275,32 @@ async fn begins_anew(cluster: &mut Cluster, name: &str, options: &Options, old: 
     .await;
     new
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(debug_assertions, ignore = "a debug build of the Raft library panics when a log is reverted")]
+async fn a_member_whose_disk_was_reverted_catches_up() {
+    let scratch = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(scratch.path()).await;
+    let leader = cluster.leader().await;
+    let victim = cluster.follower(&leader);
+    let (options, image) = (cluster.options[&victim].clone(), scratch.path().join("image"));
+    for reverts in [false, true] {
+        cluster.servers.remove(&victim).unwrap().stop().await.unwrap();
+        if reverts {
+            std::fs::remove_dir_all(&options.data_dir).unwrap();
+            std::fs::rename(&image, &options.data_dir).unwrap();
+        } else {
+            let copied =
+                std::process::Command::new("cp").arg("-a").args([&options.data_dir, &image]).status();
+            assert!(copied.unwrap().success());
+        }
+        cluster.servers.insert(victim.clone(), restart(options.clone()).await);
+        for value in ["a", "b"] {
+            put_surely(&cluster.handle(&leader), "k", value).await;
+            let written = cluster.handle(&leader).revision();
+            wait_for("it to catch up", || (cluster.handle(&victim).revision() >= written).then_some(()))
+                .await;
+        }
+    }
+    cluster.agree().await;
+}

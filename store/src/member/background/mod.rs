@@ -9,6 +9,7 @@
 //! | [`membership`] | gives learners their votes, and tells the cluster where this member is | the leader; all |
 //! | [`upgrades`] | lets the cluster use new formats once all members know them | the leader |
 //! | [`corruption_check`] | checks that all members have the same data | the leader |
+//! | [`reverted_logs`] | lets members catch up that have lost acknowledged entries | the leader |
 //! | [`disk_space`] | checks the free space of the disk | all |
 //! | [`backups`] | writes backups on a schedule | all |
 //!
@@ -22,6 +23,7 @@ pub mod disk_space;
 mod history_size;
 mod leases;
 mod membership;
+pub mod reverted_logs;
 mod tokens;
 mod upgrades;
 
@@ -66,6 +68,7 @@ pub fn start(tasks: &mut Tasks, member: &Handle, stop: &CancellationToken) {
     }
     start(Box::pin(stop_if_unreadable(all())));
     start(Box::pin(stop_if_removed(all())));
+    start(Box::pin(reverted_logs::run(all())));
     if options.backup_dir.is_some() {
         start(Box::pin(backups::run(all())));
     }
