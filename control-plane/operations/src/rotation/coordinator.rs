@@ -108,6 +108,12 @@ impl Rotator {
                     state.key
                 ));
             }
+            Some(state) if self.is_behind(&state)? => {
+                return conflict(format!(
+                    "this server has missed a rotation, and no other server has sent the keys yet: start the others, or copy a current pki directory to {}",
+                    self.options.pki_dir.display()
+                ));
+            }
             Some(state) => (state.generation(), state.revision),
             None => (0, Revision(0)),
         };

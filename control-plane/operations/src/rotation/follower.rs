@@ -1,4 +1,4 @@
-//! Every server takes the phases of a rotation into use, and confirms them. Until there is one, this is a watch on one key.
+//! Every server takes the phases of a rotation into use, and confirms them. Until there is one, this is a watch on one prefix.
 
 use std::{sync::Arc, time::Duration};
 
@@ -10,7 +10,7 @@ use tracing::{debug, error, info};
 
 use super::{
     Key, Rotator, internal, plan,
-    state::{self, STATE, State},
+    state::{self, State},
 };
 use crate::{certificates::CertificateRole, pki::Pki};
 
@@ -38,13 +38,17 @@ impl Rotator {
     /// Returns when the watch or a phase has failed.
     async fn watch(&self, last_failure: &mut String) -> Result<(), Status> {
         let (store, member): (&dyn Kv, u64) = (&self.member, self.member.member_id().0);
-        let keys = KeyRange::Key(STATE.into());
+        let keys = KeyRange::prefix(state::PREFIX);
         let watch = Watch { keys, start: Revision(0), prev_kv: false, progress: false };
         let mut messages = store.watch(watch).await.map_err(state::unavailable)?;
         // The first message says that the watch was created.
         while let Some(message) = messages.next().await {
             message.map_err(state::unavailable)?;
-            let Some(state) = State::read(store).await?.filter(State::is_under_way) else { continue };
+            let Some(state) = State::read(store).await? else { continue };
+            self.exchange_keys(&state).await?;
+            if !state.is_under_way() || self.is_behind(&state)? {
+                continue;
+            }
             // A restored server may find its confirmation in the store, but older files.
             if state::has_confirmed(store, member, state.generation()).await?
                 && plan::generation(&self.options.pki_dir)? >= state.generation()
@@ -73,24 +77,38 @@ impl Rotator {
                 "this server has an --encryption-provider-config, unlike the one that began the rotation: start it without",
             ));
         }
-        let (options, api, state) = (self.options.clone(), self.api.clone(), state.clone());
-        let taken = tokio::task::spawn_blocking(move || -> Result<Pki, Status> {
-            let dir = options.pki_dir.clone();
-            let mut phases = plan::open(state.key, &dir, state.sealed.as_deref().unwrap_or_default())?;
+        let (key, dir, state) = (state.key, self.options.pki_dir.clone(), state.clone());
+        let write = move || {
+            let mut phases = plan::open(key, &dir, state.sealed.as_deref().unwrap_or_default())?;
             phases.truncate(state.phase + 1);
-            plan::write(&dir, state.base, &phases)?;
-            let pki = Pki::load(&dir).map_err(internal)?;
-            match state.key {
-                Key::Ca => {
-                    for role in CertificateRole::by(&options) {
-                        role.issue(&options, &pki).map_err(internal)?;
+            plan::write(&dir, state.base, &phases)
+        };
+        self.change_keys(&[key], write).await
+    }
+
+    /// Runs `write`, which changes the pki directory and blocks, and then reloads `keys`.
+    pub(super) async fn change_keys(
+        &self,
+        keys: &[Key],
+        write: impl FnOnce() -> Result<(), Status> + Send + 'static,
+    ) -> Result<(), Status> {
+        let (options, api, keys) = (self.options.clone(), self.api.clone(), keys.to_vec());
+        let taken = tokio::task::spawn_blocking(move || -> Result<Pki, Status> {
+            write()?;
+            let pki = Pki::load(&options.pki_dir).map_err(internal)?;
+            for key in keys {
+                match key {
+                    Key::Ca => {
+                        for role in CertificateRole::by(&options) {
+                            role.issue(&options, &pki).map_err(internal)?;
+                        }
+                        api.reload_certificates().map_err(internal)?;
                     }
-                    api.reload_certificates().map_err(internal)?;
+                    Key::ServiceAccountKey => {
+                        api.replace_service_account_keys(&pki.service_account_keys()).map_err(internal)?
+                    }
+                    Key::EncryptionKey => {}
                 }
-                Key::ServiceAccountKey => {
-                    api.replace_service_account_keys(&pki.service_account_keys()).map_err(internal)?
-                }
-                Key::EncryptionKey => {}
             }
             Ok(pki)
         });

@@ -16,6 +16,7 @@
 //! Private keys are made by a server, and travel encrypted in a key of the store that the Kubernetes API cannot reach.
 
 pub mod administrator;
+mod catch_up;
 mod coordinator;
 mod follower;
 mod plan;

@@ -127,9 +127,7 @@ pub(super) fn generation(dir: &Path) -> Result<u64, Status> {
 
 /// Writes the phases that the directory lacks. The first of them is generation `base + 1`. Blocks.
 pub(super) fn write(dir: &Path, base: u64, phases: &[Phase]) -> Result<(), Status> {
-    // The servers of `kontiki up` share one directory.
-    let directory = File::open(dir).map_err(failed("open", dir)).map_err(internal)?;
-    directory.lock().map_err(failed("lock", dir)).map_err(internal)?;
+    let _lock = lock(dir)?;
     let current = generation(dir)?;
     for (number, phase) in (base + 1..).zip(phases).filter(|(number, _)| *number > current) {
         if let Some(new) = phase.get("encryption.yaml") {
@@ -142,6 +140,39 @@ pub(super) fn write(dir: &Path, base: u64, phases: &[Phase]) -> Result<(), Statu
         write_private(&dir.join("generation"), format!("{number}\n").as_bytes()).map_err(internal)?;
     }
     Ok(())
+}
+
+/// The encrypted files of a directory, for a server that has missed a rotation. Blocks.
+pub(super) fn export(dir: &Path) -> Result<String, Status> {
+    let (_lock, mut files) = (lock(dir)?, Phase::new());
+    for name in Pki::FILES.into_iter().filter(|name| *name != "backup.key" && dir.join(name).exists()) {
+        files.insert(name.to_owned(), read_optional(&dir.join(name)).map_err(internal)?);
+    }
+    seal(Key::EncryptionKey, dir, &[files])
+}
+
+/// Installs the result of [`export`], unless the directory is as new. Blocks.
+pub(super) fn import(dir: &Path, sealed: &str) -> Result<(), Status> {
+    let mut files = open(Key::EncryptionKey, dir, sealed)?.pop().unwrap_or_default();
+    let theirs: u64 = files.remove("generation").and_then(|text| text.trim().parse().ok()).unwrap_or(0);
+    let (ours, path) = (generation(dir)?, Pki::encryption_path(dir));
+    if theirs <= ours {
+        return Ok(());
+    }
+    // The operator may have removed a retired key from the other servers. This could be its last copy.
+    if let Some(new) = files.get("encryption.yaml").filter(|new| check_no_key_is_lost(&path, new).is_err()) {
+        let old = read_optional(&path).map_err(internal)?;
+        write_private(&dir.join(format!("encryption-{ours}.yaml")), old.as_bytes()).map_err(internal)?;
+        write_private(&path, new.as_bytes()).map_err(internal)?;
+    }
+    write(dir, theirs - 1, &[files])
+}
+
+/// The servers of `kontiki up` share one directory.
+fn lock(dir: &Path) -> Result<File, Status> {
+    let directory = File::open(dir).map_err(failed("open", dir)).map_err(internal)?;
+    directory.lock().map_err(failed("lock", dir)).map_err(internal)?;
+    Ok(directory)
 }
 
 /// Encrypts phases for the store, whose snapshots and history must not reveal keys. Returns nonce and ciphertext in Base64.
@@ -218,6 +249,28 @@ mod tests {
         write_private(&path, shared.as_bytes()).unwrap();
         write(dir, 0, &made).unwrap();
         assert_eq!(generation(dir).unwrap(), 2);
+    }
+
+    #[test]
+    fn a_directory_that_missed_rotations_imports_the_keys_and_never_goes_back() {
+        let scratch = tempfile::tempdir().unwrap();
+        let (current, reverted) = (&scratch.path().join("a"), &scratch.path().join("b"));
+        let files = |dir: &Path| Pki::FILES.map(|name| read_optional(&dir.join(name)).unwrap());
+        Pki::open(current).unwrap();
+        for (name, text) in Pki::FILES.into_iter().zip(files(current)) {
+            write_private(&reverted.join(name), text.as_bytes()).unwrap();
+        }
+        let outdated = export(current).unwrap();
+        for key in [Key::EncryptionKey, Key::ServiceAccountKey] {
+            write(current, generation(current).unwrap(), &phases(key, current).unwrap()).unwrap();
+        }
+        let own = registry::encryption::new_configuration();
+        write_private(&Pki::encryption_path(reverted), own.as_bytes()).unwrap();
+        for sealed in [export(current).unwrap(), outdated] {
+            import(reverted, &sealed).unwrap();
+            assert_eq!(files(reverted), files(current));
+        }
+        assert_eq!(read_optional(&reverted.join("encryption-0.yaml")).unwrap(), own);
     }
 
     #[test]

@@ -6,8 +6,10 @@ use store_client::{Compare, KeyRange, KeyValue, Kv, Op, Range, Revision, Txn};
 
 use super::{Key, internal};
 
+/// The prefix of all keys of rotations.
+pub(super) const PREFIX: &str = "/kontiki/rotation/";
 /// The key of the [`State`].
-pub(super) const STATE: &str = "/kontiki/rotation/state";
+const STATE: &str = "/kontiki/rotation/state";
 /// Followed by the id of a member: the generation that its server has confirmed.
 const CONFIRMED: &str = "/kontiki/rotation/servers/";
 
@@ -72,7 +74,7 @@ pub(super) async fn has_confirmed(store: &dyn Kv, member: u64, generation: u64) 
     Ok(found.is_some_and(|found| found.value[..] == *generation.to_string().as_bytes()))
 }
 
-async fn get(store: &dyn Kv, key: String) -> Result<Option<KeyValue>, Status> {
+pub(super) async fn get(store: &dyn Kv, key: String) -> Result<Option<KeyValue>, Status> {
     Ok(store.range(Range::new(KeyRange::Key(key.into()))).await.map_err(unavailable)?.kvs.pop())
 }
 
