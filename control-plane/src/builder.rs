@@ -11,6 +11,7 @@ use client::Plugin;
 use operations::{
     backup,
     join::{self, Invitation},
+    lineage::{self, Start},
     pki::Pki,
 };
 use registry::{Apis, admission::AdmissionPlugin};
@@ -32,6 +33,7 @@ use crate::{
 /// # async fn example() -> Result<(), kontiki::Error> {
 /// let server = kontiki::ControlPlane::builder()
 ///     .data_dir("/var/lib/example")
+///     .create_cluster() // On the first start only.
 ///     .configure(|options| options.listen.set_port(6443))
 ///     .without_controller("cronjob")
 ///     .start()
@@ -46,6 +48,7 @@ pub struct Builder {
     // Kept apart from the options until the start, so that the order of the calls does not matter.
     name: Option<String>,
     storage: Option<Storage>,
+    creates_cluster: bool,
     is_generic: bool,
     without_scheduler: bool,
     without_controllers: bool,
@@ -74,9 +77,17 @@ impl Builder {
         Self { storage: Some(Storage::Memory), ..self }
     }
 
-    /// Keeps the state in this directory, which is created if it is missing. Needs the cargo feature `rocksdb`.
+    /// Keeps the state in this directory. The first start needs [`create_cluster`](Self::create_cluster) or [`join`](Self::join).
+    /// Needs the cargo feature `rocksdb`.
     pub fn data_dir(self, directory: impl Into<PathBuf>) -> Self {
         Self { storage: Some(Storage::Directory(directory.into())), ..self }
+    }
+
+    /// Creates a new, empty cluster in the data directory. The start fails if the directory already belongs to a cluster.
+    ///
+    /// Call this when an operator asks for it, and not whenever the directory is empty: its disk may be lost or not mounted.
+    pub fn create_cluster(self) -> Self {
+        Self { creates_cluster: true, ..self }
     }
 
     /// Joins the cluster of the server at `address`, with a token for servers from `kontiki token create --server` or
@@ -202,7 +213,7 @@ impl Builder {
             return Err(Error::Options(why));
         }
         crate::install_crypto();
-        let keys = self.pki(&self.options, true)?;
+        let keys = self.pki(&self.options, true, &Start::Found)?;
         let (mut listeners, mut peers) = (Vec::new(), Vec::new());
         for number in 1..=servers {
             let (address, listener) = listen_on_loopback()?;
@@ -236,7 +247,8 @@ impl Builder {
         for plugin in std::mem::take(&mut self.admission) {
             admission.register(plugin).map_err(Error::options)?;
         }
-        let pki = self.pki(&options, in_memory)?;
+        let start = self.decide_start(&options, in_memory)?;
+        let pki = self.pki(&options, in_memory, &start)?;
         let can_rotate = !in_memory && self.host.is_none() && options.etcd_servers.is_empty();
         let ca = can_rotate.then(|| tokio::sync::watch::Sender::new(built_in::cluster_ca(&pki)));
         let rotating_ca = ca.as_ref().map(tokio::sync::watch::Sender::subscribe);
@@ -247,6 +259,7 @@ impl Builder {
         start::start(Plan {
             options,
             in_memory,
+            start,
             pki,
             ca,
             host,
@@ -324,14 +337,25 @@ impl Builder {
         Ok(options)
     }
 
-    fn pki(&self, options: &Options, in_memory: bool) -> Result<Pki, Error> {
+    fn decide_start(&self, options: &Options, in_memory: bool) -> Result<Start, Error> {
+        if in_memory || !options.etcd_servers.is_empty() {
+            return Ok(Start::Found);
+        }
+        if self.creates_cluster {
+            lineage::create(&options.data_dir)?;
+        }
+        Ok(lineage::decide(&options.data_dir, options.peers.iter().any(|peer| peer.name != options.name))?)
+    }
+
+    fn pki(&self, options: &Options, in_memory: bool, start: &Start) -> Result<Pki, Error> {
         match &self.keys {
             Some(keys) if in_memory => Ok(keys.clone()),
             Some(_) => Err(Error::options("a server with a data directory takes its keys from pkiDir")),
             None if in_memory && options.pki_dir.is_none() => Ok(Pki::create()?),
             None => {
                 let (store, keys) = (options.data_dir.join("store"), options.authorities());
-                if !in_memory && store.join("member.json").exists() && !keys.join("ca.crt").exists() {
+                let has_cluster = *start != Start::Found || store.join("member.json").exists();
+                if !in_memory && has_cluster && !keys.join("ca.crt").exists() {
                     return Err(Error::NoKeys { store, keys });
                 }
                 Ok(Pki::open(&keys)?)

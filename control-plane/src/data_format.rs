@@ -129,6 +129,7 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn a_new_cluster_that_is_restarted_at_once_keeps_its_version() {
         let directory = tempfile::tempdir().unwrap();
+        operations::lineage::create(directory.path()).unwrap();
         for _ in 0..2 {
             let server = ControlPlane::builder().data_dir(directory.path()).start().await.unwrap();
             assert!(serves_new_kinds(&server).await);

@@ -52,6 +52,14 @@ pub enum Error {
         /// Where the keys should be.
         keys: std::path::PathBuf,
     },
+    /// The data directory holds no cluster, or not the expected one.
+    #[error(transparent)]
+    Lineage(#[from] operations::lineage::Error),
+    /// The server has no store, and the other servers did not admit it.
+    #[error(
+        "this server has no store, and cannot get the data from the other servers. Start them; if they run and refuse it, run `kontiki reset-server`; if they are lost, use `kontiki restore`"
+    )]
+    NoStore(#[source] store::Error),
     /// The cluster was restored without this server.
     #[error(transparent)]
     Superseded(#[from] operations::backup::fence::Superseded),

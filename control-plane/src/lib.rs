@@ -19,7 +19,7 @@
 //!
 //! | to | call | with |
 //! |---|---|---|
-//! | keep state, and replicate it | [`data_dir`](Builder::data_dir), [`join`](Builder::join) | |
+//! | keep state, and replicate it | [`data_dir`](Builder::data_dir), [`create_cluster`](Builder::create_cluster), [`join`](Builder::join) | |
 //! | add a kind | [`crd`](Builder::crd) | anything that serializes to a CustomResourceDefinition |
 //! | run a controller | [`plugin`](Builder::plugin) | a [`Plugin`] |
 //! | check or change writes | [`admission`](Builder::admission) | an [`AdmissionPlugin`] |

@@ -9,11 +9,12 @@ use api::Status;
 use apiserver::Pem;
 use async_recursion::async_recursion as boxed;
 use client::{Plugin, election::Liveness};
-use futures::{FutureExt as _, TryFutureExt as _};
+use futures::{FutureExt as _, TryFutureExt as _, future::OptionFuture};
 use operations::{
     backup,
     certificates::{self, CertificateRole},
     join::{self, membership::Members},
+    lineage::{Recorder, Start},
     pki::Pki,
     presence::{Connect, Presence},
     upgrade,
@@ -38,6 +39,7 @@ use crate::{
 pub(crate) struct Plan {
     pub(crate) options: Options,
     pub(crate) in_memory: bool,
+    pub(crate) start: Start,
     pub(crate) pki: Pki,
     /// The cluster CA as it is rotated; `None` in a server that takes no part in rotations.
     pub(crate) ca: Option<tokio::sync::watch::Sender<controllers::ClusterCa>>,
@@ -95,6 +97,10 @@ pub(crate) async fn start(mut plan: Plan) -> Result<ControlPlane, Error> {
             .await
             .map_err(Error::Registry)?;
     }
+    let mut recorder = match store.clone().filter(|_| !plan.in_memory) {
+        Some(store) => Some(Recorder::open(this.clone(), store, registry.encryption().clone()).await?),
+        None => None,
+    };
     let tidied = registry.clone();
     let tidying = stop.clone().run_until_cancelled_owned(async move { tidied.tidy_past().await });
     tasks.spawn("the upkeep of history", tidying.map(|_| Ok(())).boxed());
@@ -215,12 +221,20 @@ pub(crate) async fn start(mut plan: Plan) -> Result<ControlPlane, Error> {
             return Ok(());
         };
         created?;
+        if let Some(recorder) = &mut recorder {
+            recorder.update().await?;
+        }
         if let Some(data_dir) = &data_dir {
             stop.run_until_cancelled(backup::restore::clean_up(data_dir, &registry).boxed()).await;
         }
         done.cancel();
         let emulation = upgrade::emulation::end(registry.clone(), version).boxed();
-        futures::future::join(stop.run_until_cancelled(emulation), presence.run(stop.clone())).await;
+        let upkeep = futures::future::join(stop.run_until_cancelled(emulation), presence.run(stop.clone()));
+        tokio::select! {
+            biased;
+            _ = upkeep => {}
+            Some(failed) = OptionFuture::from(recorder.map(Recorder::run)) => failed?,
+        }
         Ok::<(), Error>(())
     };
     tasks.spawn("bootstrap", bootstrapping.boxed());

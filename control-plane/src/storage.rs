@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use apiserver::pki::Issued;
 use operations::{
     certificates::{CertificateRole, Files, client_tls},
+    lineage::Start,
     pki::Pki,
 };
 use registry::encryption::Encryption;
@@ -25,7 +26,11 @@ pub(crate) async fn start_member(plan: &mut Plan) -> Result<store::Server, Error
         }
         (None, None) => store::Server::start(options),
     };
-    Ok(started.await?)
+    let has_no_store = matches!(plan.start, Start::Join(_));
+    started.await.map_err(|why| match why {
+        store::Error::Join { .. } if has_no_store => Error::NoStore(why),
+        why => why.into(),
+    })
 }
 
 fn member_options(plan: &Plan) -> Result<store::Options, Error> {
@@ -43,7 +48,15 @@ fn member_options(plan: &Plan) -> Result<store::Options, Error> {
         store.peer_url = options.operations().peer_url().unwrap_or(store.peer_url);
         store.members = BTreeMap::from([(options.name.clone(), store.peer_url.clone())]);
     }
-    if options.has_joined {
+    if let Start::Resume(peers) | Start::Join(peers) = &plan.start
+        && (options.listen_peer.is_some() || plan.host.is_some())
+    {
+        // The options name only the members that existed at this server's first start.
+        let later: Vec<_> =
+            peers.iter().filter(|url| store.members.values().all(|known| known != *url)).collect();
+        store.members.extend(later.into_iter().map(|url| (url.clone(), url.clone())));
+    }
+    if options.has_joined || plan.start != Start::Found {
         store.cluster_state = store::ClusterState::Existing;
     }
     let tls = if *in_memory {

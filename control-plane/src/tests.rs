@@ -98,7 +98,7 @@ async fn a_cluster_in_memory_outlives_a_dropped_server() {
 async fn a_restart_keeps_the_objects_of_a_crd() {
     let dir = tempfile::tempdir().unwrap();
     let builder = ControlPlane::builder().data_dir(dir.path()).generic().without_controllers().crd(crd());
-    let server = builder.clone().start().await.unwrap();
+    let server = builder.clone().create_cluster().start().await.unwrap();
     create_backup(&server, "first").await;
     server.stop().await.unwrap();
     let server = timeout(PATIENCE, Box::pin(restart(builder))).await.unwrap().unwrap();
@@ -110,7 +110,7 @@ async fn a_restart_keeps_the_objects_of_a_crd() {
 async fn a_generic_control_plane_refuses_the_data_of_a_kubernetes_cluster() {
     let dir = tempfile::tempdir().unwrap();
     let builder = ControlPlane::builder().data_dir(dir.path()).without_controllers().without_scheduler();
-    let server = builder.clone().start().await.unwrap();
+    let server = builder.clone().create_cluster().start().await.unwrap();
     let node = serde_json::from_value(json!({"metadata": {"name": "n"}})).unwrap();
     server.client().create::<k8s_openapi::api::core::v1::Node>(&node).await.unwrap();
     server.stop().await.unwrap();

@@ -13,7 +13,7 @@ fn heading_of(command: &str) -> &'static str {
     match command {
         "up" | "down" | "status" | "image" => LOCAL,
         "console" | "logs" | "history" | "diff" | "undelete" | "rollback" | "addon" => LOOK,
-        "install" | "reset-server" | "uninstall" | "config" | "run" => MACHINES,
+        "install" | "reset-server" | "uninstall" | "init" | "config" | "run" => MACHINES,
         "backup" | "restore" | "volume" | "upgrade" | "doctor" => MACHINES,
         "server" | "agent" | "simulate" | "leave" | "clusterset" => MACHINES,
         "token" | "certificate" | "kubeconfig" | "encryption" | "rotate" => SECURITY,

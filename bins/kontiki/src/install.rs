@@ -40,6 +40,9 @@ impl Install {
             println!("the service keeps its binary, {BINARY}; `kontiki upgrade` changes that");
         }
         let before = program::block_on(install::working_configuration())?;
+        if install::creates_cluster(&config) {
+            install::create_cluster(&config)?;
+        }
         install::write(&settings)?;
         println!("the configuration is in {}", config::FILE);
         if self.no_start {

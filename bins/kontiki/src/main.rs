@@ -24,6 +24,7 @@ mod encryption;
 mod help;
 mod history;
 mod image;
+mod init;
 mod install;
 mod join;
 mod kubeconfig;
@@ -74,6 +75,7 @@ enum Command {
     Install(install::Install),
     ResetServer(install::ResetServer),
     Uninstall(install::Uninstall),
+    Init(init::Init),
     #[command(subcommand)]
     Config(config::Config),
     Run(run::Run),
@@ -145,6 +147,7 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Console(console) => console.run(),
         Command::Install(install) => install.run(),
         Command::ResetServer(reset) => reset.run(),
+        Command::Init(init) => init.run(),
         Command::Uninstall(uninstall) => uninstall.run(),
         Command::Config(config) => config.run(),
         Command::Run(service) => service.run(),

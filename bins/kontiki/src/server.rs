@@ -14,7 +14,7 @@ use crate::join::{Join, SERVER_DIR};
 
 /// Run one server in the foreground: store, API server, scheduler and controllers.
 ///
-/// Without --join it bootstraps a cluster, which others can join if it has --advertise. For that they need a token from
+/// Without --join, in a directory that no server has used, it creates a cluster, which others can join if it has --advertise. For that they need a token from
 /// `kontiki token create --server`.
 #[derive(Args)]
 pub struct Server {
@@ -246,6 +246,11 @@ impl Server {
         backups.configuration.push(options.data_dir.join(host::restore::CONFIG_COPY));
         builder = builder.backups(backups);
         let data_dir = options.data_dir.clone();
+        // A service is restarted unattended, so only `kontiki install` or `kontiki init` creates its cluster.
+        let may_create = crate::run::supervised_role().is_none() && options.join_address.is_none();
+        if may_create && operations::lineage::is_unused(&data_dir, options.pki_dir.as_deref()) {
+            builder = builder.create_cluster();
+        }
         kontiki::data_format::check_server(&data_dir)?;
         disk_reserve::release_if_full(&data_dir);
         program::block_on(async move {

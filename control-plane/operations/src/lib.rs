@@ -3,6 +3,7 @@
 //! | module | purpose |
 //! |---|---|
 //! | [`join`] | servers and nodes join and leave; bootstrap tokens; certificate revocation |
+//! | [`lineage`] | creating a cluster; which cluster a data directory belongs to |
 //! | [`pki`], [`certificates`] | the cluster's CAs and keys; the certificates of a server |
 //! | [`rotation`] | rotates those keys while the cluster runs |
 //! | [`backup`] | encrypted backups, and restoring from them |
@@ -20,6 +21,7 @@ pub mod files;
 pub mod http;
 pub mod join;
 mod limits;
+pub mod lineage;
 pub mod manifests;
 mod options;
 pub mod pki;

@@ -17,7 +17,7 @@ async fn a_server_reaches_a_node_through_its_tunnel_until_its_certificate_is_rev
     use tokio::io::AsyncReadExt as _;
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("server");
-    let server = ControlPlane::builder().data_dir(&data).start().await.unwrap();
+    let server = ControlPlane::builder().data_dir(&data).create_cluster().start().await.unwrap();
     let tokens = Tokens::of(&data, Some(server.address().port())).unwrap();
     let token = tokens.create(Role::Node, None, "").await.unwrap();
     // Nothing leads to the node's address, 192.0.2.1.

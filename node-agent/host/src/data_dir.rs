@@ -68,6 +68,7 @@ const SERVER_NAMES: &[&str] = &[
     "disk-reserve",
     "joined.json",
     "left",
+    operations::lineage::FILE,
     "recovering",
     "restoring",
     "s3-credentials",

@@ -126,6 +126,7 @@ impl Pending {
 
     /// Keeps the data, and lets a server start on it.
     pub fn finish(mut self) -> Result<(), Error> {
+        crate::lineage::forget(&self.data_dir)?;
         remove(&self.data_dir.join(STAGING))?;
         self.is_finished = true;
         Ok(sync(&self.data_dir)?)
@@ -231,7 +232,7 @@ pub fn from_survivor(data_dir: &Path) -> Result<(Header, PathBuf), Error> {
 
 fn make_store(snapshot: &Path, dir: &Path, member: Member, token: &str, from: &str) -> Result<Header, Error> {
     let header = file::open(snapshot)?.header();
-    restore::run(&Plan {
+    let restored = restore::run(&Plan {
         image: snapshot.to_owned(),
         data_dir: dir.to_owned(),
         name: member.name.clone(),
@@ -241,7 +242,7 @@ fn make_store(snapshot: &Path, dir: &Path, member: Member, token: &str, from: &s
         bump: bump(header.revision, header.made_unix_ms, now_unix_ms()),
         mark_compacted: true,
     })?;
-    write_private(&dir.join(super::volumes::MARKER), b"")?;
+    write_private(&dir.join(super::volumes::MARKER), restored.revision.to_string().as_bytes())?;
     write_private(&dir.join(MARKER), from.as_bytes())?;
     Ok(header)
 }

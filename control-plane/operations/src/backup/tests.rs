@@ -44,6 +44,7 @@ async fn has_old_lease(server: &ControlPlane) -> bool {
 async fn a_backup_brings_back_secrets_and_keys_and_overwrites_nothing() {
     let scratch = tempfile::tempdir().unwrap();
     let (old_dir, new_dir) = (scratch.path().join("old"), scratch.path().join("new"));
+    crate::lineage::create(&old_dir).unwrap();
     let old = start(&old_dir, "old").await.unwrap();
     let secret =
         serde_json::json!({"metadata": {"namespace": "default", "name": "kept"}, "stringData": {"a": "b"}});
@@ -86,6 +87,8 @@ async fn a_backup_brings_back_secrets_and_keys_and_overwrites_nothing() {
     assert_eq!(new.client().get::<Secret>("default", "kept").await.unwrap().data.unwrap()["a"].0, b"b");
     assert!(new.store().unwrap().revision().0 > made.revision + 1_000_000_000);
     assert!(!has_old_lease(&new).await);
+    let [before, after] = [&old_dir, &new_dir].map(|dir| crate::lineage::of(dir).unwrap());
+    assert!(after.cluster == before.cluster && after.generation > before.generation);
     new.stop().await.unwrap();
 
     fs::remove_dir_all(new_dir.join("pki")).unwrap();
@@ -93,6 +96,10 @@ async fn a_backup_brings_back_secrets_and_keys_and_overwrites_nothing() {
     assert!(!new_dir.join("pki").exists());
 
     fs::remove_dir_all(old_dir.join("store")).unwrap();
+    // An operator who insists gets an empty cluster with the old keys.
+    fs::remove_dir_all(old_dir.join(STATE)).unwrap();
+    crate::lineage::forget(&old_dir).unwrap();
+    crate::lineage::create(&old_dir).unwrap();
     let emptied = start(&old_dir, "old").await.unwrap();
     for _ in 0..2 {
         now(&old_dir).await.unwrap();
@@ -105,6 +112,7 @@ async fn a_backup_brings_back_secrets_and_keys_and_overwrites_nothing() {
 async fn a_restore_cancels_pending_erasures_even_if_a_webhook_is_down() {
     let scratch = tempfile::tempdir().unwrap();
     let (old_dir, new_dir) = (scratch.path().join("old"), scratch.path().join("new"));
+    crate::lineage::create(&old_dir).unwrap();
     let old = start(&old_dir, "old").await.unwrap();
     let (client, size, modes) = (old.client(), json!({"storage": "1Gi"}), ["ReadWriteOnce"]);
     let cases = [("bound", "Delete"), ("released", "Retain"), ("ending", "Retain"), ("deleted", "Retain")];

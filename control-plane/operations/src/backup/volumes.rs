@@ -12,28 +12,34 @@ use registry::Registry;
 use serde_json::Value;
 use tracing::warn;
 
-/// A file in a restored store, until [`protect`] has succeeded.
+use crate::lineage::GENERATION;
+
+/// A file in a restored store, until [`protect`] has succeeded. It holds the new generation.
 pub(super) const MARKER: &str = "unchecked-volumes";
 /// How often a failure is retried, a second apart. The store's only member must first elect itself.
 const RETRIES: usize = 30;
 
-/// Cancels pending erasures at the first start after a restore. The server must not serve if this fails.
+/// Cancels pending erasures and publishes the [`GENERATION`] at the first start after a restore. The server must not serve if this fails.
 pub async fn protect(data_dir: &Path, registry: &Registry) -> Result<(), Status> {
     let marker = data_dir.join("store").join(MARKER);
     if !marker.try_exists().map_err(Status::internal)? {
         return Ok(());
     }
+    let generation = fs::read_to_string(&marker).map_err(Status::internal)?;
     let mut retries = 0..RETRIES;
-    while let Err(why) = cancel_erasures(registry).await {
+    while let Err(why) = edit_objects(registry, &generation).await {
         retries.next().ok_or(why)?;
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
     fs::remove_file(marker).map_err(Status::internal)
 }
 
-async fn cancel_erasures(registry: &Registry) -> Result<(), Status> {
+async fn edit_objects(registry: &Registry, generation: &str) -> Result<(), Status> {
     let (mut ending, mut claims) = (BTreeSet::new(), BTreeSet::new());
     let mut note_namespace = |namespace: &mut Value| {
+        if meta::name(namespace) == "kube-system" {
+            namespace["metadata"]["annotations"][GENERATION] = generation.into();
+        }
         if meta::is_terminating(namespace) {
             ending.insert(meta::name(namespace).to_owned());
         }

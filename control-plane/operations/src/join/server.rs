@@ -22,6 +22,7 @@ use super::{
 use crate::{
     Peer, ServerOptions,
     files::{write_json, write_private},
+    lineage,
     pki::Pki,
 };
 
@@ -110,7 +111,11 @@ pub async fn prepare(
     let mut joined = match (read_json::<Joined>(&options.data_dir.join(JOINED))?, invitation) {
         (Some(joined), _) => joined,
         (None, Some(invitation)) => join(options.clone(), &invitation).await?,
-        (None, None) if options.join_address.is_some() && !options.data_dir.join("store").exists() => {
+        (None, None)
+            if options.join_address.is_some()
+                && !options.data_dir.join("store").exists()
+                && lineage::of(&options.data_dir).is_none() =>
+        {
             return Err(Error::NoToken);
         }
         (None, None) => return prepare_founder(options),
@@ -224,6 +229,7 @@ async fn join(mut options: ServerOptions, invitation: &Invitation) -> Result<Joi
     let ServerOptions { name, advertise, listen_peer, data_dir, .. } = options;
     let Admitted { peers, cluster_token, .. } = admitted;
     let joined = Joined { name, advertise, listen_peer, peers, cluster_token, cluster };
+    lineage::forget(&data_dir)?;
     write_json(&data_dir.join(JOINED), &joined)?;
     info!(server = joined.name, %advertise, "joined the cluster");
     Ok(joined)

@@ -31,7 +31,7 @@ impl Cluster {
     async fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("server");
-        let server = ControlPlane::builder().data_dir(&data).start().await.unwrap();
+        let server = ControlPlane::builder().data_dir(&data).create_cluster().start().await.unwrap();
         Self { tokens: Tokens::of(&data, Some(server.address().port())).unwrap(), server, dir }
     }
 
@@ -174,6 +174,7 @@ async fn a_node_and_the_membership_follow_a_lone_server_to_its_new_address() {
         };
         ControlPlane::builder().data_dir(&data).configure(at).start()
     };
+    crate::lineage::create(&data).unwrap();
     let server = start(1).await.unwrap();
     let tokens = Tokens::of(&data, Some(server.address().port())).unwrap();
     let token = tokens.create(Role::Node, None, "").await.unwrap();

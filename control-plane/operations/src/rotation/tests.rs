@@ -56,7 +56,7 @@ async fn token_in_secret(admin: &Client) -> String {
 async fn scenario() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("server");
-    let server = ControlPlane::builder().data_dir(&data).start().await.unwrap();
+    let server = ControlPlane::builder().data_dir(&data).create_cluster().start().await.unwrap();
     let (admin, old) = (server.client(), server.pki().clone());
     let token =
         Tokens::of(&data, Some(server.address().port())).unwrap().create(Role::Node, None, "").await.unwrap();

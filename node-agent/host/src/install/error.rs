@@ -18,6 +18,8 @@ pub enum Error {
     #[error(transparent)]
     Cluster(#[from] operations::join::Error),
     #[error(transparent)]
+    Lineage(#[from] operations::lineage::Error),
+    #[error(transparent)]
     Pki(#[from] operations::pki::Error),
     #[error(transparent)]
     Service(#[from] service::Error),

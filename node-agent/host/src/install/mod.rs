@@ -28,6 +28,7 @@ pub use machine::{check, require_root};
 use operations::{
     files::{failed, write_private},
     join::{Admin, Token},
+    lineage,
 };
 pub use reset::reset_server;
 use serde_json::json;
@@ -132,6 +133,21 @@ pub fn complete(mut settings: Config) -> Result<Config, Error> {
         settings.set("server", true);
     }
     Ok(settings)
+}
+
+/// Whether an installation with this configuration creates a cluster. On an installed machine, an empty data directory means lost data.
+pub fn creates_cluster(config: &Config) -> bool {
+    let is_first_server = config.has(Role::Server) && config.get("join").is_none();
+    let is_installed = Path::new(UNIT_DIR).join(UNIT).exists();
+    is_first_server && !is_installed && lineage::is_unused(&config.data_dir(Role::Server), None)
+}
+
+/// Permits this machine's server to found a cluster at its next start.
+pub fn create_cluster(config: &Config) -> Result<(), Error> {
+    let dir = config.data_dir(Role::Server);
+    crate::data_dir::make_public_parents(&dir)?;
+    service::claim(&dir)?;
+    Ok(lineage::create(&dir)?)
 }
 
 /// Installs the binary and the unit, and sets these keys in the main file. Other keys stay, and null removes one. Returns the

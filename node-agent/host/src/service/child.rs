@@ -81,7 +81,8 @@ fn prepare_server(config: &mut Config) -> Result<(), Error> {
     set_default(config, "listen-etcd", STORE_ADDRESS);
     set_default(config, "manifests-dir", &format!("{}/manifests", config::DIR));
     // The first server is given `join` too when the others have moved.
-    let is_founder = config.get("join").is_none() || dir.join("store").exists();
+    let is_founder =
+        config.get("join").is_none() || dir.join("store").exists() || operations::lineage::of(&dir).is_some();
     if is_founder && !dir.join("joined.json").exists() {
         let is_ipv6 = config.text("service-cidr").is_some_and(|cidrs| is_ipv6_first(&cidrs));
         let auto = if is_ipv6 { "auto6" } else { "auto" };
@@ -115,7 +116,7 @@ fn is_ipv6_first(cidrs: &str) -> bool {
 }
 
 /// Makes the data directory. One with other files is refused, as all in it changes its owner.
-fn claim(dir: &Path) -> Result<(), Error> {
+pub(crate) fn claim(dir: &Path) -> Result<(), Error> {
     if let Some(parent) = dir.parent() {
         // Unlike the directory itself, these must let the server's user through.
         fs::create_dir_all(parent).map_err(failed("make directory", parent))?;

@@ -19,6 +19,7 @@ mod supervisor;
 use std::{io, path::PathBuf, time::Duration};
 
 use async_recursion::async_recursion as boxed;
+pub(crate) use child::claim;
 pub use child::{STORE_ADDRESS, prepare_child};
 use client::error::chain;
 use futures::future::BoxFuture;

@@ -36,6 +36,8 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
+use async_recursion::async_recursion as boxed;
+use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -48,7 +50,7 @@ pub use service::{KeyService, KeyServiceError, KeyServiceStatus, WrappedKey};
 
 use self::{
     configuration::Configuration,
-    envelope::{Id, Secret},
+    envelope::{Id, Sealed, Secret},
     ring::Ring,
 };
 use crate::limits;
@@ -76,6 +78,14 @@ pub enum Error {
         /// What is wrong.
         why: String,
     },
+}
+
+/// A stored value cannot be decrypted.
+#[derive(Debug, thiserror::Error)]
+#[error("{key} cannot be decrypted: {why}")]
+pub struct Undecryptable {
+    key: String,
+    why: String,
 }
 
 /// What encrypts and decrypts the values of a registry. Cheap to clone.
@@ -117,13 +127,36 @@ impl Default for Encryption {
 impl Encryption {
     /// Reads an `EncryptionConfiguration`. `connect` is asked for each key service that it names.
     pub fn open(path: &Path, connect: Box<Connect>) -> Result<Self, Error> {
-        let text = read(path)?;
+        Self::new(path, read(path)?, connect, true)
+    }
+
+    /// Uses a copy of the configuration at `path`, such as the one in a backup. The file is never read.
+    pub fn from_copy(path: &Path, text: String, connect: Box<Connect>) -> Result<Self, Error> {
+        Self::new(path, text, connect, false)
+    }
+
+    fn new(path: &Path, text: String, connect: Box<Connect>, reloads: bool) -> Result<Self, Error> {
         let invalid = |why| Error::Invalid { path: path.to_owned(), why };
         let configuration = Configuration::parse(&text).map_err(invalid)?;
         let ring = Ring::new(&configuration, &*connect, &Ring::default()).map_err(invalid)?;
         let file = Mutex::new(File { text, ..File::default() });
-        let path = Some(path.to_owned());
+        let path = reloads.then(|| path.to_owned());
         Ok(Self(Arc::new(Shared { path, connect, ring: ArcSwap::from_pointee(ring), file })))
+    }
+
+    /// Decrypts a value that was read directly from the store or a snapshot. Returns its JSON, or `None` if it is not an object.
+    #[boxed]
+    pub async fn decode(&self, key: &[u8], stored: &[u8]) -> Result<Option<Bytes>, Undecryptable> {
+        let json = |plain: &[u8]| super::codec::wire(plain, 0).ok();
+        if !is_sealed(stored) {
+            return Ok(json(stored));
+        }
+        let failed = |why: String| Undecryptable { key: String::from_utf8_lossy(key).into_owned(), why };
+        let altered = || failed("the value was altered".to_owned());
+        let sealed = Sealed::parse(stored).ok_or_else(altered)?;
+        let secret =
+            self.secret(&sealed.id, sealed.wrapped, limits::READ_KEY_WAIT_MAX).await.map_err(failed)?;
+        Ok(json(&sealed.open(&secret, key).ok_or_else(altered)?))
     }
 
     /// The key services that are asked, and what is wrong with each.

@@ -121,6 +121,9 @@ impl Server {
 }
 
 async fn serve(options: Options, host: Host, life: &Arc<Mutex<Life>>) -> anyhow::Result<()> {
+    if kontiki::operations::lineage::is_unused(&options.data_dir, options.pki_dir.as_deref()) {
+        kontiki::operations::lineage::create(&options.data_dir)?;
+    }
     let control_plane = ControlPlane::builder().options(options).host(host).spawn().await?;
     life.lock().store = control_plane.store();
     let (api, routes) = (control_plane.api(), control_plane.peer_routes().unwrap_or_default());

@@ -1,0 +1,307 @@
+//! Which cluster a server's data directory belongs to, so that lost data is never mistaken for a first start (invariant D2).
+//!
+//! [`create`] writes the permission to found a cluster into `lineage.json`. The first start replaces it with the cluster's [`Lineage`]
+//! and the addresses of the other members. The permission is in the data directory, so losing the directory does not renew it.
+//!
+//! | `lineage.json` | store | other members | the server |
+//! |---|---|---|---|
+//! | permits a new cluster | | | founds it |
+//! | otherwise | present | | resumes, unless the store belongs to another cluster |
+//! | otherwise | missing | known | gets the data from them |
+//! | otherwise | missing | none | refuses to start |
+
+use std::{
+    collections::BTreeSet,
+    fs, io,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use async_recursion::async_recursion as boxed;
+use client::error::chain;
+use registry::encryption::Encryption;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use sha2::{Digest as _, Sha256};
+use store_client::{KeyRange, Kv as _, Range};
+use tracing::{debug, warn};
+
+use crate::{
+    ServerOptions,
+    files::{self, FileError, failed, write_json, write_private},
+};
+
+/// The name of the record in a data directory.
+pub const FILE: &str = "lineage.json";
+/// The annotation of the namespace `kube-system` that holds [`Lineage::generation`].
+pub const GENERATION: &str = "kontiki.io/restore-generation";
+/// The store's key of that namespace.
+const NAMESPACE_KEY: &str = "/registry/core/namespaces/kube-system";
+/// Any of these shows that a server has used a directory.
+const TRACES: [&str; 6] =
+    [FILE, "store/member.json", "store/raft", "joined.json", "backup-state", "restoring"];
+/// How often the record is compared with the membership, which is in memory.
+const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The identity of a cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Lineage {
+    /// The UID of the namespace `kube-system`. Restores and key rotations preserve it.
+    pub cluster: String,
+    /// The revision at which the cluster was last restored, or 0.
+    pub generation: i64,
+}
+
+/// How a server starts its member of the store. The sets hold the peer URLs of the other members when it last ran.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Start {
+    /// It founds a cluster.
+    Found,
+    /// It continues with its data.
+    Resume(BTreeSet<String>),
+    /// It has no data, and gets it from the other members.
+    Join(BTreeSet<String>),
+}
+
+/// Why a server must not start in a data directory.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    /// No cluster was created in this directory, or all of it was lost.
+    #[error(
+        "{0} holds no cluster. If it should, mount its disk; if the data is lost, run `kontiki reset-server` when other servers run, and `kontiki restore` otherwise. To create a new, empty cluster, run `kontiki init --data-dir {0}` (`Builder::create_cluster` in the library)"
+    )]
+    NoCluster(PathBuf),
+    /// The store in this directory is gone, and no other member is known.
+    #[error(
+        "{0}/store is missing, and this server knows no other to get the data from. Put the store back, or stop the server, move {0} aside (it has pki/backup.key, and by default the backups) and run `kontiki restore`"
+    )]
+    StoreLost(PathBuf),
+    /// A cluster cannot be created in this directory.
+    #[error("{0} already belongs to a cluster, and a new one needs an unused directory")]
+    AlreadyUsed(PathBuf),
+    /// The store was replaced by that of another cluster.
+    #[error(
+        "the store in {dir} belongs to cluster {found}, and the rest of the directory to {expected}: put the right store back, or delete {dir}/{FILE} to accept this one"
+    )]
+    ForeignStore {
+        /// The data directory.
+        dir: PathBuf,
+        /// The cluster of the store.
+        found: String,
+        /// The recorded cluster.
+        expected: String,
+    },
+    /// The record cannot be read or written.
+    #[error(transparent)]
+    File(#[from] FileError),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "state", rename_all = "camelCase")]
+enum Record {
+    New,
+    Member { lineage: Lineage, peers: BTreeSet<String> },
+}
+
+/// Permits the next server in this directory to found a cluster. It can be repeated until that has happened.
+pub fn create(data_dir: &Path) -> Result<(), Error> {
+    match read(data_dir)? {
+        Some(Record::New) => Ok(()),
+        _ if has_traces(data_dir) => Err(Error::AlreadyUsed(data_dir.to_owned())),
+        _ => Ok(write_json(&data_dir.join(FILE), &Record::New)?),
+    }
+}
+
+/// Whether nothing shows that a server has used this directory. `pki_dir` is where its keys are, if they are elsewhere.
+pub fn is_unused(data_dir: &Path, pki_dir: Option<&Path>) -> bool {
+    !has_traces(data_dir) && !pki_dir.is_some_and(|keys| witness(data_dir, keys).exists())
+}
+
+/// Decides how a server starts. `has_peers` says whether its options name other members. Writes nothing.
+pub fn decide(data_dir: &Path, has_peers: bool) -> Result<Start, Error> {
+    let has = |name: &str| data_dir.join("store").join(name).exists();
+    let has_store = has("member.json") && (has("raft") || has("state"));
+    plan(read(data_dir)?, has_store, has_peers).ok_or_else(|| match has_traces(data_dir) {
+        true => Error::StoreLost(data_dir.to_owned()),
+        false => Error::NoCluster(data_dir.to_owned()),
+    })
+}
+
+fn plan(record: Option<Record>, has_store: bool, has_peers: bool) -> Option<Start> {
+    let peers = match record {
+        Some(Record::New) => return Some(Start::Found),
+        Some(Record::Member { peers, .. }) => peers,
+        None => BTreeSet::new(),
+    };
+    if has_store {
+        return Some(Start::Resume(peers));
+    }
+    (has_peers || !peers.is_empty()).then_some(Start::Join(peers))
+}
+
+/// The cluster that a data directory belongs to, if that is recorded.
+pub fn of(data_dir: &Path) -> Option<Lineage> {
+    match read(data_dir).ok()?? {
+        Record::Member { lineage, .. } => Some(lineage),
+        Record::New => None,
+    }
+}
+
+/// Removes the record of a directory that joins a cluster or receives a backup.
+pub(crate) fn forget(data_dir: &Path) -> Result<(), FileError> {
+    files::remove(&data_dir.join(FILE))
+}
+
+/// Keeps the record of a running server current.
+pub struct Recorder {
+    options: ServerOptions,
+    store: store::Handle,
+    encryption: Encryption,
+    lineage: Option<Lineage>,
+    written: Option<Record>,
+}
+
+impl Recorder {
+    /// Refuses the store of another cluster. Needs no quorum, so it can precede the first request.
+    #[boxed]
+    pub async fn open(
+        options: ServerOptions,
+        store: store::Handle,
+        encryption: Encryption,
+    ) -> Result<Self, Error> {
+        let written = read(&options.data_dir)?;
+        let recorder = Self { options, store, encryption, lineage: None, written };
+        recorder.check().await?;
+        Ok(recorder)
+    }
+
+    /// Writes the record if it has changed. The local member must have caught up. A full disk only delays this.
+    #[boxed]
+    pub async fn update(&mut self) -> Result<(), Error> {
+        if self.lineage.is_none() {
+            self.lineage = self.check().await?;
+        }
+        let Some(lineage) = self.lineage.clone() else { return Ok(()) };
+        let mut members = self.store.raft().status().members;
+        members.remove(&self.store.member_id());
+        let peers = members.into_values().map(|(member, _)| member.peer_url).collect();
+        let record = Record::Member { lineage, peers };
+        if self.written.as_ref() == Some(&record) {
+            return Ok(());
+        }
+        let ServerOptions { data_dir, pki_dir, .. } = &self.options;
+        if let Err(why) = write_json(&data_dir.join(FILE), &record) {
+            debug!(error = chain(&why), "cannot record the cluster yet");
+            return Ok(());
+        }
+        self.written = Some(record);
+        if !pki_dir.starts_with(data_dir)
+            && let Err(why) = write_private(&witness(data_dir, pki_dir), b"")
+        {
+            debug!(error = chain(&why), "cannot mark the keys as used");
+        }
+        Ok(())
+    }
+
+    /// Follows changes of the membership. Returns only an error.
+    #[boxed]
+    pub async fn run(mut self) -> Result<(), Error> {
+        loop {
+            tokio::time::sleep(UPDATE_INTERVAL).await;
+            self.update().await?;
+        }
+    }
+
+    async fn check(&self) -> Result<Option<Lineage>, Error> {
+        match (&self.written, self.stored().await) {
+            (Some(Record::Member { lineage, .. }), Some(found)) if lineage.cluster != found.cluster => {
+                let (dir, expected) = (self.options.data_dir.clone(), lineage.cluster.clone());
+                Err(Error::ForeignStore { dir, found: found.cluster, expected })
+            }
+            (_, found) => Ok(found),
+        }
+    }
+
+    async fn stored(&self) -> Option<Lineage> {
+        let range = Range { serializable: true, ..Range::new(KeyRange::Key(NAMESPACE_KEY.into())) };
+        let found = self.store.range(range).await.ok()?.kvs.pop()?;
+        let json = self.encryption.decode(&found.key, &found.value).await.ok()??;
+        let namespace: Value = serde_json::from_slice(&json).ok()?;
+        let generation =
+            namespace["metadata"]["annotations"][GENERATION].as_str().and_then(|text| text.parse().ok());
+        Some(Lineage { cluster: api::meta::uid(&namespace).to_owned(), generation: generation.unwrap_or(0) })
+    }
+}
+
+/// A file among keys that outlive the data directory. Nodes would trust an empty cluster that was founded with those keys.
+fn witness(data_dir: &Path, pki_dir: &Path) -> PathBuf {
+    let path = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.to_owned());
+    let hash = Sha256::digest(path.as_os_str().as_encoded_bytes());
+    pki_dir.join(format!(".used-by-{}", crate::backup::hex(&hash[..8])))
+}
+
+fn has_traces(data_dir: &Path) -> bool {
+    TRACES.iter().any(|name| data_dir.join(name).exists())
+}
+
+/// A damaged record permits nothing, and must not keep a server with an intact store from starting.
+fn read(data_dir: &Path) -> Result<Option<Record>, FileError> {
+    let path = data_dir.join(FILE);
+    let text = match fs::read(&path) {
+        Err(why) if why.kind() == io::ErrorKind::NotFound => return Ok(None),
+        text => text.map_err(failed("read", &path))?,
+    };
+    Ok(serde_json::from_slice(&text).inspect_err(|why| warn!(%why, "{FILE} is damaged")).ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use kontiki::{ControlPlane, Error::Lineage as Refused, operations::lineage::Error};
+
+    use super::*;
+
+    #[test]
+    fn only_the_permission_founds_a_cluster() {
+        let (none, other) = (BTreeSet::new, || BTreeSet::from(["https://b:2380".to_owned()]));
+        let member =
+            |peers| Some(Record::Member { lineage: Lineage { cluster: "a".into(), generation: 0 }, peers });
+        for (record, has_store, has_peers, expected) in [
+            (Some(Record::New), false, false, Some(Start::Found)),
+            (Some(Record::New), true, true, Some(Start::Found)),
+            (None, false, false, None),
+            (None, false, true, Some(Start::Join(none()))),
+            (None, true, false, Some(Start::Resume(none()))),
+            (member(none()), false, false, None),
+            (member(other()), false, false, Some(Start::Join(other()))),
+            (member(other()), true, false, Some(Start::Resume(other()))),
+        ] {
+            assert_eq!(plan(record.clone(), has_store, has_peers), expected, "{record:?}");
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_server_refuses_a_lost_store_a_foreign_store_and_a_lost_directory() {
+        let scratch = tempfile::tempdir().unwrap();
+        let [ours, theirs, keys] = ["ours", "theirs", "pki"].map(|name| scratch.path().join(name));
+        let server = |dir: &Path| {
+            let builder = ControlPlane::builder().data_dir(dir).generic().without_controllers();
+            builder.configure(|options| options.pki_dir = Some(keys.clone()))
+        };
+        for dir in [&theirs, &ours] {
+            assert!(is_unused(dir, Some(&keys)));
+            server(dir).create_cluster().start().await.unwrap().stop().await.unwrap();
+        }
+        fs::remove_dir_all(ours.join("store")).unwrap();
+        assert!(matches!(server(&ours).start().await, Err(Refused(Error::StoreLost(_)))));
+        assert!(matches!(server(&ours).create_cluster().start().await, Err(Refused(Error::AlreadyUsed(_)))));
+
+        let moved = scratch.path().join("moved");
+        fs::rename(&ours, &moved).unwrap();
+        assert!(matches!(server(&ours).start().await, Err(Refused(Error::NoCluster(_)))));
+        assert!(!is_unused(&ours, Some(&keys)));
+
+        fs::rename(theirs.join("store"), moved.join("store")).unwrap();
+        assert!(matches!(server(&moved).start().await, Err(Refused(Error::ForeignStore { .. }))));
+    }
+}
