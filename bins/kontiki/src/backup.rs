@@ -33,7 +33,7 @@ enum Command {
         #[command(flatten)]
         s3: S3,
     },
-    /// Read backups to their end, and check that they are whole
+    /// Read backups to their end, and decrypt every object in them
     Verify {
         /// One backup, or a location with all backups for the key [default: that of this machine's server]
         source: Option<String>,

@@ -23,6 +23,9 @@ pub struct Restore {
     /// Make a cluster of one of this machine's server, after most servers are lost for good
     #[arg(long, conflicts_with_all = ["source", "key_file"])]
     from_survivor: bool,
+    /// Continue if it cannot be determined that the old servers are off, or if a named backup has objects that cannot be decrypted
+    #[arg(long)]
+    force: bool,
     /// Do not start the service
     #[arg(long)]
     no_start: bool,
@@ -36,7 +39,9 @@ impl Restore {
         let Some(source) = &self.source else { return self.recover() };
         install::require_root()?;
         let key = self.key.given_or_typed()?;
-        let config = restore::from_backup(source, &key, &self.settings.0, &crate::config::flags(), &say)?;
+        let mode = restore::Mode { force: self.force };
+        let config =
+            restore::from_backup(source, &key, &self.settings.0, &crate::config::flags(), mode, &say)?;
         self.start(&config)?;
         if config.get("virtual-ip").is_none() {
             println!("\nIf the nodes know this server by no address or name yet, run on each of them:");

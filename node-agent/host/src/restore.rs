@@ -104,6 +104,13 @@ pub enum Error {
     NoAddress,
 }
 
+/// The switches of `kontiki restore`.
+#[derive(Clone, Copy, Debug)]
+pub struct Mode {
+    /// Continue although a check is inconclusive, or a named backup has objects that cannot be decrypted.
+    pub force: bool,
+}
+
 /// Puts the data of a backup in place and installs the service, without starting it. `source` is an archive, or a location whose newest
 /// archive is taken. The keys in `given` win over those of this machine, and these over those of the backup. Blocks.
 pub fn from_backup(
@@ -111,6 +118,7 @@ pub fn from_backup(
     key: &Key,
     given: &Config,
     flags: &Flags,
+    mode: Mode,
     progress: &dyn Fn(&str),
 ) -> Result<Config, Error> {
     let mut own = Config::load()?;
@@ -119,7 +127,16 @@ pub fn from_backup(
     }
     restore::check_empty(&own.data_dir(Role::Server))?;
     let (location, name) = Location::of_archive(source, &s3_options(&own))?;
-    let name = name.map_or_else(|| location.newest(key), Ok)?;
+    let (name, verified) = match name {
+        None => backup::choose(&location, key, progress).map(|(name, verified)| (name, Some(verified)))?,
+        Some(name) => match location.verify(&name, key) {
+            Err(why @ backup::Error::Undecryptable(_)) if mode.force => {
+                progress(&format!("warning: {why}"));
+                (name, None)
+            }
+            verified => (name, Some(verified?)),
+        },
+    };
     let archive = Archive::open(&location, &name, key)?;
     progress(&format!("restoring {}", location.path_of(&name)));
     let (theirs, ours) = (&archive.manifest.version, env!("CARGO_PKG_VERSION"));
@@ -143,6 +160,10 @@ pub fn from_backup(
     }
     install::write(&settings)?;
     pending.finish()?;
+    progress(&format!("warning: {}", restore::CREDENTIALS_WARNING));
+    for id in verified.iter().flat_map(|verified| &verified.join_tokens) {
+        progress(&format!("  the backup has the join token {id}; to revoke it: kontiki token delete {id}"));
+    }
     Ok(config)
 }
 

@@ -26,7 +26,8 @@ use bytes::{Buf as _, Bytes};
 use serde::{Deserialize, Serialize};
 use store::backup::{Header, image::Decoder};
 
-use super::{Error, Key, Source};
+use super::{Error, Key, Source, objects::Inspector};
+use crate::lineage::Lineage;
 
 const VERSION: &str = "kontiki-backup/v1";
 /// Bounds the header of age, which is parsed before anything is authenticated. Ours has a few hundred bytes.
@@ -45,6 +46,8 @@ pub struct Manifest {
     pub version: String,
     /// The server that made it.
     pub source: Source,
+    /// Its cluster.
+    pub lineage: Option<Lineage>,
     /// The peer URLs of all members of its store.
     #[serde(default)]
     pub(super) peer_urls: Vec<String>,
@@ -74,6 +77,8 @@ pub struct Verified {
     pub manifest: Manifest,
     /// The header of the snapshot.
     pub snapshot: Header,
+    /// The IDs of the join tokens that are valid again after a restore, unless they have expired.
+    pub join_tokens: Vec<String>,
 }
 
 /// Begins an archive. The caller appends the snapshot, and must finish the writer.
@@ -143,26 +148,29 @@ impl Reader {
     }
 }
 
-/// Reads an archive to its end, and checks the snapshot in it against its checksums.
+/// Reads an archive to its end, checks its checksums, and decrypts every object with the keys in the archive.
 pub(super) fn verify(input: Box<dyn Read>, key: &Key) -> Result<Verified, Error> {
     let (reader, manifest) = Reader::open(input, key)?;
     let mut content = Content { reader, rest: Bytes::new(), failure: None };
-    let decoded = Decoder::new(&mut content).and_then(|mut decoder| {
-        while decoder.chunk()?.is_some() {}
+    let mut inspector = Inspector::new(&manifest)?;
+    let decoded = Decoder::new(&mut content).map_err(Error::from).and_then(|mut decoder| {
+        while let Some(entries) = decoder.chunk()? {
+            inspector.inspect(&entries)?;
+        }
         Ok(decoder.header())
     });
-    let snapshot = decoded.map_err(|why| content.failure.take().unwrap_or(why.into()))?;
+    let snapshot = decoded.map_err(|why| content.failure.take().unwrap_or(why))?;
     match content.reader.chunk()? {
-        None => Ok(Verified { manifest, snapshot }),
+        None => Ok(Verified { manifest, snapshot, join_tokens: inspector.join_tokens }),
         Some(_) => Err(damaged("it goes on after its snapshot")),
     }
 }
 
-/// Reads only the beginning of an archive, for the revision of its snapshot.
-pub(super) fn revision(input: Box<dyn Read>, key: &Key) -> Result<i64, Error> {
-    let (reader, _) = Reader::open(input, key)?;
+/// Reads only the beginning of an archive, for its manifest and the header of its snapshot.
+pub(super) fn head(input: Box<dyn Read>, key: &Key) -> Result<(Manifest, Header), Error> {
+    let (reader, manifest) = Reader::open(input, key)?;
     let mut content = Content { reader, rest: Bytes::new(), failure: None };
-    let decoded = Decoder::new(&mut content).map(|decoder| decoder.header().revision);
+    let decoded = Decoder::new(&mut content).map(|decoder| (manifest, decoder.header()));
     decoded.map_err(|why| content.failure.take().unwrap_or(why.into()))
 }
 

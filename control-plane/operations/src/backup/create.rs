@@ -26,6 +26,7 @@ const DEPTH_MAX: usize = 8;
 /// What a server makes its backups from.
 pub(super) struct Job {
     pub(super) source: Source,
+    pub(super) data_dir: PathBuf,
     pub(super) pki_dir: PathBuf,
     pub(super) store: store::Handle,
     pub(super) stop: CancellationToken,
@@ -72,7 +73,8 @@ impl Job {
         let version = env!("CARGO_PKG_VERSION").to_owned();
         let members = self.store.raft().status().members;
         let peer_urls = members.into_values().map(|(member, _)| member.peer_url).collect();
-        let manifest = Manifest { version, source: self.source.clone(), peer_urls, keys, files };
+        let lineage = crate::lineage::of(&self.data_dir);
+        let manifest = Manifest { version, lineage, source: self.source.clone(), peer_urls, keys, files };
         let manifest = serde_json::to_vec(&manifest);
         let manifest = manifest.map_err(Error::WriteManifest)?;
         let output = Output { writer: location.create(entry, left + manifest.len() as u64)?, bytes: 0 };
@@ -132,10 +134,10 @@ fn read_whole(root: &Path, room: &mut u64) -> Result<BTreeMap<PathBuf, String>, 
     Ok(files)
 }
 
-/// Deletes a backup, unless it is ahead of the store. A server that has lost its store and kept its keys founds an empty cluster with the
-/// same id, whose backups must not replace those with the data.
+/// Deletes a backup, unless it is ahead of the store. The backups of a server whose disk was reverted must not replace those with
+/// newer data.
 fn prune(location: &Location, name: &str, key: &Key, revision: i64) -> Result<(), Error> {
-    match archive::revision(location.read(name)?, key) {
+    match archive::head(location.read(name)?, key).map(|(_, snapshot)| snapshot.revision) {
         Ok(theirs) if theirs > revision => Err(Error::AheadOfStore(theirs, revision)),
         Ok(_) | Err(Error::Damaged(_)) => location.delete(name),
         Err(why) => Err(why),

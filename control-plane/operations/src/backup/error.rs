@@ -66,6 +66,18 @@ pub enum Error {
     /// This location has only backups for other keys.
     #[error("{0} has no backup for this key, and {1} for other keys")]
     NoBackup(String, usize),
+    /// The location has backups of several histories. These are the name and revision of the newest of each.
+    #[error(
+        "the location has backups of different clusters, or of a cluster and a restored copy. Name the one to restore:{}",
+        .0.iter().map(|(name, revision)| format!("\n  {name} (revision {revision})")).collect::<Vec<_>>().concat()
+    )]
+    SeveralClusters(Vec<(String, i64)>),
+    /// The keys in the archive do not open one of its objects.
+    #[error("the backup is not usable: {0}")]
+    Undecryptable(registry::encryption::Undecryptable),
+    /// The encryption configuration in the archive is invalid.
+    #[error(transparent)]
+    Encryption(#[from] registry::encryption::Error),
     /// The directory, and the MiB that are free and needed there.
     #[error(
         "{0} has {1} MiB free, and a backup needs {2} with its margin: make room, or set --backup-location"
@@ -152,4 +164,20 @@ pub enum Error {
     /// The cluster's keys.
     #[error(transparent)]
     Pki(#[from] crate::pki::Error),
+}
+
+impl Error {
+    /// Whether the fault is in the content of an archive, so that another archive may work.
+    pub(super) fn is_in_archive(&self) -> bool {
+        matches!(
+            self,
+            Self::Damaged(_)
+                | Self::NotAnArchive
+                | Self::NotAuthentic
+                | Self::WrongKey { .. }
+                | Self::Snapshot(_)
+                | Self::Undecryptable(_)
+                | Self::Encryption(_)
+        )
+    }
 }

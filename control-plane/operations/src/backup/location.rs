@@ -25,7 +25,7 @@ const FREE_BYTES_MIN: u64 = 512 << 20;
 
 /// A directory, or a prefix in an S3 bucket. Its methods block, and must not be called from async code.
 pub struct Location {
-    text: String,
+    pub(super) text: String,
     kind: Kind,
 }
 
@@ -75,7 +75,7 @@ impl Entry {
 }
 
 /// What may be deleted now that `new` is good: backups of the same server and cluster, and never `new`, whatever the clock says. Those that
-/// are dated after `new` go first: they were made before the clock was set back, and a restore would take them for the newest.
+/// are dated after `new` go first: they were made before the clock was set back.
 pub(super) fn expired(sorted: Vec<Entry>, new: &Entry, retention: usize) -> Vec<Entry> {
     let older = sorted.into_iter().rev().filter(|entry| entry.has_same_origin(new) && entry.name != new.name);
     let (past, future): (Vec<Entry>, Vec<Entry>) = older.partition(|entry| entry.name < new.name);
@@ -127,18 +127,7 @@ impl Location {
         Ok(entries)
     }
 
-    /// The name of the newest archive for a key.
-    pub fn newest(&self, key: &Key) -> Result<String, Error> {
-        let entries = self.list()?;
-        let others = entries.len();
-        entries
-            .into_iter()
-            .rfind(|entry| entry.is_for(key))
-            .map(|entry| entry.name)
-            .ok_or_else(|| Error::NoBackup(self.text.clone(), others))
-    }
-
-    /// Reads an archive to its end, and checks all of it.
+    /// Reads an archive to its end, and decrypts every object in it.
     pub fn verify(&self, name: &str, key: &Key) -> Result<Verified, Error> {
         archive::verify(self.read(name)?, key)
     }

@@ -18,11 +18,13 @@
 //! An embedded server makes no backups unless `kontiki::Builder::backups` asks for them.
 
 mod archive;
+mod choice;
 mod create;
 mod error;
 pub mod fence;
 mod key;
 mod location;
+mod objects;
 pub mod restore;
 mod s3;
 pub mod service;
@@ -38,6 +40,7 @@ use std::{
 };
 
 pub use archive::{Manifest, Verified};
+pub use choice::choose;
 pub use error::Error;
 pub use key::Key;
 pub use location::{Entry, Location};
@@ -109,7 +112,7 @@ pub struct Source {
     pub backups: Options,
 }
 
-/// A backup that was written, read back and found whole.
+/// A backup that was written, read back and decrypted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Made {

@@ -38,6 +38,10 @@ use crate::{
     presence::{self, delete_object},
 };
 
+/// A backup cannot know what was revoked after it was made.
+pub const CREDENTIALS_WARNING: &str = "certificates, tokens and permissions that were revoked after this backup was made are valid again, \
+    and so are keys that were rotated since. Repeat those revocations and rotations";
+
 const STAGING: &str = "restoring";
 /// In a restored store, until its server has deleted what belongs to the old servers. It holds one of the two words below.
 const MARKER: &str = "restored";
@@ -269,6 +273,7 @@ pub async fn clean_up(data_dir: &Path, registry: &Registry) {
         }
         presence::forget_all(registry).await?;
         if from == FROM_BACKUP {
+            warn!("the cluster was restored from a backup: {CREDENTIALS_WARNING}");
             let upgrades = GroupVersionResource::new("kontiki.io", "v1", "upgrades");
             let crds = GroupVersionResource::new("apiextensions.k8s.io", "v1", "customresourcedefinitions");
             delete_object(registry, Target::new(upgrades, "", "cluster")).await?;

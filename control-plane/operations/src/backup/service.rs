@@ -68,7 +68,7 @@ impl Service {
         if let Err(why) = written.and(Key::of_cluster(&pki_dir)) {
             warn!(error = chain(&why), "cannot prepare backups");
         }
-        let job = Job { source, pki_dir, store, stop };
+        let job = Job { source, data_dir: data_dir.clone(), pki_dir, store, stop };
         Arc::new(Self { job, state_dir, status: Mutex::new((status, 0)), turn: tokio::sync::Mutex::new(()) })
     }
 

@@ -36,6 +36,12 @@ async fn restore(archive: &str, key: &Key, dir: &Path) -> Result<Pending, Error>
     tokio::task::spawn_blocking(restore).await.unwrap()
 }
 
+async fn chosen(dir: &Path) -> Result<(String, Verified), Error> {
+    let (backups, key) = (dir.join("backups"), Key::of_cluster(&dir.join("pki"))?);
+    let location = move || Location::open(backups.to_str().unwrap(), &Options::default());
+    tokio::task::spawn_blocking(move || choose(&location()?, &key, &|_| {})).await.unwrap()
+}
+
 async fn has_old_lease(server: &ControlPlane) -> bool {
     server.client().find::<Lease>("kube-system", "kontiki-old").await.unwrap().is_some()
 }
@@ -105,6 +111,7 @@ async fn a_backup_brings_back_secrets_and_keys_and_overwrites_nothing() {
         now(&old_dir).await.unwrap();
     }
     assert!(Path::new(&made.location).exists(), "backups of an empty store replace those with data");
+    assert!(matches!(chosen(&old_dir).await, Err(Error::SeveralClusters(_))));
     emptied.stop().await.unwrap();
 }
 
@@ -148,4 +155,25 @@ async fn a_restore_cancels_pending_erasures_even_if_a_webhook_is_down() {
     let annotations = new.client().get::<Node>("", "n").await.unwrap().metadata.annotations.unwrap();
     assert_eq!(annotations.keys().collect::<Vec<_>>(), ["other"]);
     new.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_backup_whose_objects_decrypt_is_kept_or_chosen() {
+    let scratch = tempfile::tempdir().unwrap();
+    let dir = scratch.path();
+    crate::lineage::create(dir).unwrap();
+    let server = start(dir, "old").await.unwrap();
+    let token = json!({"metadata": {"namespace": "kube-system", "name": "bootstrap-token-abcdef"}});
+    server.client().create::<Secret>(&from_value(token).unwrap()).await.unwrap();
+    let (good, cut) = (now(dir).await.unwrap(), now(dir).await.unwrap());
+    fs::File::options().write(true).open(&cut.location).unwrap().set_len(cut.bytes - 20).unwrap();
+
+    fs::write(dir.join("pki/encryption.yaml"), registry::encryption::new_configuration()).unwrap();
+    let refused = now(dir).await.unwrap_err().to_string();
+    assert!(refused.contains("cannot be decrypted"), "{refused}");
+    server.stop().await.unwrap();
+
+    let (name, verified) = chosen(dir).await.unwrap();
+    assert!(good.location.ends_with(&name));
+    assert_eq!(verified.join_tokens, ["abcdef"]);
 }
