@@ -64,11 +64,11 @@ impl Restore {
         let installed = installed
             .filter(|config| !is_named || config.data_dir(Role::Server) == given.data_dir(Role::Server));
         let Some(config) = installed else {
-            restore::from_survivor(&given.data_dir(Role::Server), false, &say)?;
+            restore::from_survivor(&given.data_dir(Role::Server), false, self.force, &say)?;
             println!("start the server as before");
             return Ok(());
         };
-        restore::from_survivor(&config.data_dir(Role::Server), true, &say)?;
+        restore::from_survivor(&config.data_dir(Role::Server), true, self.force, &say)?;
         self.start(&config)?;
         println!(
             "\n`kubectl delete node NAME` removes the nodes of the lost servers. Wipe those before they are back on the network."

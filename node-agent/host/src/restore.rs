@@ -89,6 +89,8 @@ pub enum Error {
     #[error(transparent)]
     Install(#[from] install::Error),
     #[error(transparent)]
+    Runtime(#[from] crate::program::Error),
+    #[error(transparent)]
     Config(#[from] config::Error),
     #[error(transparent)]
     File(#[from] kontiki::FileError),
@@ -137,7 +139,7 @@ pub fn from_backup(
             verified => (name, Some(verified?)),
         },
     };
-    let archive = Archive::open(&location, &name, key)?;
+    let mut archive = Archive::open(&location, &name, key)?;
     progress(&format!("restoring {}", location.path_of(&name)));
     let (theirs, ours) = (&archive.manifest.version, env!("CARGO_PKG_VERSION"));
     if theirs != ours {
@@ -151,6 +153,8 @@ pub fn from_backup(
     flags.check(&config)?;
     install::check(&config)?;
     check_addresses(&config)?;
+    progress("checking that the old servers are off");
+    crate::program::block_on(archive.check_old_servers(mode.force))??;
     let pending = archive.restore(&config.data_dir(Role::Server), member(&config)?)?;
     if config.has(Role::Agent) && !config.data_dir(Role::Agent).join("joined.json").exists() {
         pending.replace_node(&config.name())?;
@@ -169,9 +173,14 @@ pub fn from_backup(
 
 /// Makes a cluster of one of the server in `data_dir`. With `stops_service`, that is stopped once the majority is known to be lost, and the
 /// caller starts it again. After a failure it is restarted here. Blocks.
-pub fn from_survivor(data_dir: &Path, stops_service: bool, progress: &dyn Fn(&str)) -> Result<(), Error> {
+pub fn from_survivor(
+    data_dir: &Path,
+    stops_service: bool,
+    force: bool,
+    progress: &dyn Fn(&str),
+) -> Result<(), Error> {
     progress("asking the servers whether they have a majority");
-    restore::check_quorum_is_lost(data_dir)?;
+    restore::check_quorum_is_lost(data_dir, force)?;
     let was_running = stops_service && install::is_running();
     if stops_service {
         install::stop()?;

@@ -4,7 +4,7 @@ use std::{io, path::PathBuf};
 
 use client::error::chain;
 
-use super::{S3Error, fence::Superseded};
+use super::{S3Error, fence::Superseded, probe::Doubt};
 use crate::files::FileError;
 
 /// Why a backup could not be made, read or restored.
@@ -102,6 +102,11 @@ pub enum Error {
         "the server at {0} still runs, and has newer data than a backup. If it has lost its majority, run `kontiki restore --from-survivor` there. To go back to this backup, stop all servers first"
     )]
     StillRunning(String),
+    /// The member at this peer URL may be running.
+    #[error(
+        "cannot tell whether the server at {0} still runs ({1}). If it does, a restore makes a second cluster: stop it, or add --force if you are sure that it is off"
+    )]
+    MayBeRunning(String, Doubt),
     /// The member at this peer URL has a quorum.
     #[error(
         "the server at {0} has a majority, so the cluster works. To replace a lost server, run `kontiki leave --server NAME` there, and join a new one"

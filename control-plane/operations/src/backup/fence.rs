@@ -8,14 +8,13 @@
 use std::{fs, path::Path, time::Duration};
 
 use client::error::chain;
-use futures::future::join_all;
-use proto::etcd::etcdserverpb::{MemberListRequest, ResponseHeader, cluster_client::ClusterClient};
+use proto::etcd::etcdserverpb::ResponseHeader;
 use store::backup::restore::BUMP_DEFAULT;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
-use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
 use tracing::warn;
 
+use super::probe::{ask_all, running, tls};
 use crate::{ServerOptions, certificates::CertificateRole, files::write_private, pki::Pki};
 
 /// In the data directory. It has the peer URL of the member that has replaced this cluster.
@@ -28,7 +27,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The cluster was restored without this server.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the cluster was restored at {by} without this server, whose data is out of date: run `kontiki uninstall --force` here, and join again"
+    "the cluster was restored at {by} without this server, whose data is out of date: run `kontiki reset-server` here"
 )]
 pub struct Superseded {
     /// The peer URL of a member of the restored cluster.
@@ -70,45 +69,18 @@ pub async fn check(options: &ServerOptions, store: &store::Handle) -> Result<(),
     };
     let answers = ask_all(&urls, &tls(&ca, &certificate, &key), false, ANSWER_TIMEOUT).await;
     let (cluster_id, revision) = (store.cluster_id(), store.revision().0);
-    let Some((by, _)) = answers.into_iter().find(|(_, theirs)| supersedes(theirs, cluster_id, revision))
-    else {
+    let Some((by, _)) = running(&answers).find(|(_, theirs)| supersedes(theirs, cluster_id, revision)) else {
         return Ok(());
     };
     if let Err(why) = write_private(&options.data_dir.join(MARKER), by.as_bytes()) {
         warn!(error = chain(&why), "cannot record that this cluster was replaced");
     }
-    Err(Superseded { by })
+    Err(Superseded { by: by.clone() })
 }
 
 /// Every restore raises the revision beyond all that were before, so of two clusters at most one supersedes the other.
 fn supersedes(theirs: &ResponseHeader, cluster_id: u64, revision: i64) -> bool {
     theirs.cluster_id != cluster_id && theirs.revision >= BUMP_DEFAULT && theirs.revision > revision
-}
-
-pub(super) fn tls(ca: &str, certificate: &str, key: &str) -> ClientTlsConfig {
-    ClientTlsConfig::new()
-        .ca_certificate(Certificate::from_pem(ca))
-        .identity(Identity::from_pem(certificate, key))
-}
-
-/// The members that answer at their peer URLs. With `needs_quorum`, only those that have a majority behind them do.
-pub(super) async fn ask_all(
-    urls: &[String],
-    tls: &ClientTlsConfig,
-    needs_quorum: bool,
-    limit: Duration,
-) -> Vec<(String, ResponseHeader)> {
-    let mut asked = Vec::new();
-    for url in urls {
-        asked.push(timeout(limit, Box::pin(ask(url.clone(), tls.clone(), needs_quorum))));
-    }
-    join_all(asked).await.into_iter().flatten().flatten().collect()
-}
-
-async fn ask(url: String, tls: ClientTlsConfig, linearizable: bool) -> Option<(String, ResponseHeader)> {
-    let channel = Endpoint::from_shared(url.clone()).ok()?.tls_config(tls).ok()?.connect().await.ok()?;
-    let answer = ClusterClient::new(channel).member_list(MemberListRequest { linearizable }).await.ok()?;
-    Some((url, answer.into_inner().header?))
 }
 
 #[cfg(test)]

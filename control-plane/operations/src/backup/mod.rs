@@ -25,6 +25,7 @@ pub mod fence;
 mod key;
 mod location;
 mod objects;
+pub mod probe;
 pub mod restore;
 mod s3;
 pub mod service;

@@ -17,6 +17,8 @@ use std::{
 };
 
 use api::{GroupVersionResource, Status, objects::Target};
+use apiserver::pki::Authority;
+use async_recursion::async_recursion as boxed;
 use client::error::chain;
 use registry::Registry;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
@@ -29,9 +31,13 @@ use store::{
     },
     clock::now_unix_ms,
 };
+use tonic::transport::ClientTlsConfig;
 use tracing::warn;
 
-use super::{Error, Key, Location, Manifest, Source, archive, fence};
+use super::{
+    Error, Key, Location, Manifest, Source, archive, fence,
+    probe::{self, Outcome},
+};
 use crate::{
     files::{failed, make_dir, write_private},
     pki::Pki,
@@ -53,14 +59,13 @@ const FROM_SURVIVOR: &str = "survivor";
 const REVISIONS_PER_MS: i64 = 10;
 /// How long a member has to show that it has a majority: several elections.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(8);
-/// How long it has to show that it runs.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// An archive whose manifest has been read.
 pub struct Archive {
     /// Its keys and configuration.
     pub manifest: Manifest,
     reader: archive::Reader,
+    are_servers_off: bool,
 }
 
 /// The one member of the new store.
@@ -82,14 +87,34 @@ impl Archive {
     /// Reads the beginning of an archive.
     pub fn open(location: &Location, name: &str, key: &Key) -> Result<Self, Error> {
         let (reader, manifest) = archive::Reader::open(location.read(name)?, key)?;
-        Ok(Self { manifest, reader })
+        Ok(Self { manifest, reader, are_servers_off: false })
     }
 
-    /// Reads the rest, and puts `pki` and `store` into a data directory that has neither. Refuses while an old server answers.
+    /// Refuses while an old server runs or may run. `force` overrides only the doubt. A silent address takes a minute.
+    #[boxed(?Send)]
+    pub async fn check_old_servers(&mut self, force: bool) -> Result<(), Error> {
+        let keys = archive::decode(&self.manifest.keys)?;
+        let [ca, key] = ["store-ca.crt", "store-ca.key"].map(|name| {
+            keys.get(Path::new(name)).map(|pem| String::from_utf8_lossy(pem)).unwrap_or_default()
+        });
+        let own = Authority::from_pem(&ca, &key).and_then(|authority| {
+            authority.issue_server("member:restore", &[], &["localhost".to_owned()], &[])
+        });
+        let own = own.map_err(crate::pki::Error::from)?;
+        check_all_off(&self.manifest.peer_urls, &probe::tls(&ca, &own.certificate, &own.key), force).await?;
+        self.are_servers_off = true;
+        Ok(())
+    }
+
+    /// Reads the rest, and puts `pki` and `store` into a data directory that has neither. Calls
+    /// [`check_old_servers`](Self::check_old_servers), unless that has already succeeded.
     pub fn restore(mut self, data_dir: &Path, member: Member) -> Result<Pending, Error> {
         make_dir(data_dir)?;
         let lock = lock(data_dir)?;
         check_empty(data_dir)?;
+        if !self.are_servers_off {
+            block_on(self.check_old_servers(false))??;
+        }
         undo(data_dir)?;
         let staging = data_dir.join(STAGING);
         make_dir(&staging)?;
@@ -100,11 +125,7 @@ impl Archive {
             }
             write_private(&staging.join("pki").join(path), &content)?;
         }
-        // The restored server would supersede the others, although their data is newer.
-        let pki = Pki::load(&staging.join("pki"))?;
-        if let Some((url, _)) = ask(&self.manifest.peer_urls, &pki, false)?.first() {
-            return Err(Error::StillRunning(url.clone()));
-        }
+        Pki::load(&staging.join("pki"))?;
         sync(&staging.join("pki"))?;
         let snapshot = staging.join("snapshot");
         let mut draft = Draft::create(&snapshot)?;
@@ -168,8 +189,9 @@ fn undo(data_dir: &Path) -> Result<(), Error> {
     ["store", "pki", STAGING].into_iter().try_for_each(|name| remove(&data_dir.join(name)))
 }
 
-/// Refuses if a member that this server knows has a majority, or has newer data. The server itself may be running.
-pub fn check_quorum_is_lost(data_dir: &Path) -> Result<(), Error> {
+/// Refuses if a member that this server knows has a majority, or has newer data; without `force`, also if that cannot be determined.
+/// The server itself may be running.
+pub fn check_quorum_is_lost(data_dir: &Path, force: bool) -> Result<(), Error> {
     fence::check_marker(data_dir)?;
     let source = super::source(data_dir)?;
     let mut urls: Vec<String> = super::read_json(&data_dir.join("store/others.json"))?.unwrap_or_default();
@@ -178,24 +200,35 @@ pub fn check_quorum_is_lost(data_dir: &Path) -> Result<(), Error> {
     }
     urls.extend(source.peer_url.clone());
     let pki_dir = source.options["pkiDir"].as_str().map_or_else(|| data_dir.join("pki"), PathBuf::from);
-    let pki = Pki::load(&pki_dir)?;
-    if let Some((url, _)) = ask(&urls, &pki, true)?.first() {
+    let (tls, own_url) = (probe::tls_of(&Pki::load(&pki_dir)?)?, source.peer_url.unwrap_or_default());
+    let with_quorum = block_on(Box::pin(probe::ask_all(&urls, &tls, true, QUORUM_TIMEOUT)))?;
+    if let Some((url, _)) = probe::running(&with_quorum).next() {
         return Err(Error::HasQuorum(url.clone()));
     }
-    let survivors = ask(&urls, &pki, false)?;
-    match ahead_of(source.peer_url.as_deref().unwrap_or_default(), &survivors) {
-        None => Ok(()),
-        Some(url) => Err(Error::NewerSurvivor(url.to_owned())),
+    let mut outcomes = block_on(Box::pin(probe::survey(&urls, &tls, !force)))?;
+    let survivors: Vec<_> =
+        probe::running(&outcomes).map(|(url, header)| (url.clone(), header.revision)).collect();
+    if let Some(url) = ahead_of(&own_url, &survivors) {
+        return Err(Error::NewerSurvivor(url.to_owned()));
     }
+    outcomes.retain(|(url, _)| *url != own_url);
+    check_conclusive(outcomes, force)
 }
 
-/// The members that answer, with their revisions. With `needs_quorum`, only those that have a majority do.
-fn ask(peer_urls: &[String], pki: &Pki, needs_quorum: bool) -> Result<Vec<(String, i64)>, Error> {
-    let own = pki.store_member("restore", &[])?;
-    let tls = fence::tls(pki.store_ca(), &own.certificate, &own.key);
-    let limit = if needs_quorum { QUORUM_TIMEOUT } else { ANSWER_TIMEOUT };
-    let answers = block_on(Box::pin(fence::ask_all(peer_urls, &tls, needs_quorum, limit)))?;
-    Ok(answers.into_iter().map(|(url, header)| (url, header.revision)).collect())
+/// Refuses unless all members are off. A restored server would supersede them, although their data is newer.
+async fn check_all_off(urls: &[String], tls: &ClientTlsConfig, force: bool) -> Result<(), Error> {
+    let outcomes = Box::pin(probe::survey(urls, tls, !force)).await;
+    if let Some((url, _)) = probe::running(&outcomes).next() {
+        return Err(Error::StillRunning(url.clone()));
+    }
+    check_conclusive(outcomes, force)
+}
+
+fn check_conclusive(outcomes: Vec<(String, Outcome)>, force: bool) -> Result<(), Error> {
+    outcomes.into_iter().try_for_each(|(url, outcome)| match outcome {
+        Outcome::Unknown(doubt) if !force => Err(Error::MayBeRunning(url, doubt)),
+        Outcome::Unknown(_) | Outcome::Running(_) | Outcome::Off => Ok(()),
+    })
 }
 
 /// The survivor with the highest revision, if that is higher than ours. Ours is known only while this server runs.
@@ -313,6 +346,21 @@ fn remove(dir: &Path) -> Result<(), Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_failed_handshake_does_not_mean_that_a_server_is_off() {
+        let builder = kontiki::ControlPlane::builder().in_memory().generic().without_controllers();
+        let server = builder.start_cluster(1).await.unwrap().remove(0);
+        let members = server.store().unwrap().raft().status().members;
+        let urls: Vec<String> = members.into_values().map(|(member, _)| member.peer_url).collect();
+        let own = server.pki().store_member("restore", &[]).unwrap();
+        let trusted = probe::tls(server.pki().store_ca(), &own.certificate, &own.key);
+        let rotated = probe::tls_of(&Pki::create().unwrap()).unwrap();
+        assert!(matches!(check_all_off(&urls, &trusted, true).await, Err(Error::StillRunning(_))));
+        assert!(matches!(check_all_off(&urls, &rotated, false).await, Err(Error::MayBeRunning(..))));
+        check_all_off(&urls, &rotated, true).await.unwrap();
+        check_all_off(&["https://127.0.0.1:1".to_owned()], &rotated, false).await.unwrap();
+    }
 
     #[test]
     fn only_a_survivor_with_a_higher_revision_is_preferred() {
