@@ -26,7 +26,7 @@ pub struct Restore {
     /// Continue if it cannot be determined that the old servers are off, or if a named backup has objects that cannot be decrypted
     #[arg(long)]
     force: bool,
-    /// Do not start the service
+    /// Do not start the service; this also works without systemd
     #[arg(long)]
     no_start: bool,
     #[command(flatten)]
@@ -39,7 +39,7 @@ impl Restore {
         let Some(source) = &self.source else { return self.recover() };
         install::require_root()?;
         let key = self.key.given_or_typed()?;
-        let mode = restore::Mode { force: self.force };
+        let mode = restore::Mode { force: self.force, no_start: self.no_start };
         let config =
             restore::from_backup(source, &key, &self.settings.0, &crate::config::flags(), mode, &say)?;
         self.start(&config)?;
@@ -77,6 +77,10 @@ impl Restore {
     }
 
     fn start(&self, config: &Config) -> anyhow::Result<()> {
+        if !install::has_systemd() {
+            println!("to start, let your service manager run: kontiki run");
+            return Ok(());
+        }
         if self.no_start {
             println!("to start: systemctl enable kontiki && systemctl restart kontiki");
             return Ok(());

@@ -111,6 +111,8 @@ pub enum Error {
 pub struct Mode {
     /// Continue although a check is inconclusive, or a named backup has objects that cannot be decrypted.
     pub force: bool,
+    /// The caller will not start the service, so systemd is not needed.
+    pub no_start: bool,
 }
 
 /// Puts the data of a backup in place and installs the service, without starting it. `source` is an archive, or a location whose newest
@@ -151,7 +153,8 @@ pub fn from_backup(
     }
     let config = install::preview(&settings)?;
     flags.check(&config)?;
-    install::check(&config)?;
+    let check = if mode.no_start { install::check_without_systemd } else { install::check };
+    check(&config)?;
     check_addresses(&config)?;
     progress("checking that the old servers are off");
     crate::program::block_on(archive.check_old_servers(mode.force))??;

@@ -29,9 +29,19 @@ pub fn require_root() -> Result<(), Error> {
 /// Says all that keeps this machine from running with this configuration.
 pub fn check(config: &Config) -> Result<(), Error> {
     require_root()?;
-    if !Path::new("/run/systemd/system").exists() {
+    if !has_systemd() {
         return Err(Error::NoSystemd);
     }
+    check_without_systemd(config)
+}
+
+/// Whether systemd manages this machine.
+pub fn has_systemd() -> bool {
+    Path::new("/run/systemd/system").exists()
+}
+
+/// The part of [`check`] that applies under any service manager.
+pub(crate) fn check_without_systemd(config: &Config) -> Result<(), Error> {
     let maps = operations::files::read(Path::new("/proc/self/maps"))?;
     let preload = std::env::var("LD_PRELOAD").unwrap_or_default();
     let mut faults = super::libraries::replaceable(&String::from_utf8_lossy(&maps), &preload);

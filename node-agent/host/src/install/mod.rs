@@ -23,8 +23,8 @@ pub use error::{Error, Obstacle};
 use k8s_openapi::api::core::v1::Node;
 pub(crate) use kubeconfig::issue as issue_kubeconfig;
 pub use kubeconfig::{renew_kubeconfig, write_kubeconfig};
-pub(crate) use machine::{NODE_BINARIES, SERVICE_PATH, has_binary, taken_ports};
-pub use machine::{check, require_root};
+pub(crate) use machine::{NODE_BINARIES, SERVICE_PATH, check_without_systemd, has_binary, taken_ports};
+pub use machine::{check, has_systemd, require_root};
 use operations::{
     files::{failed, write_private},
     join::{Admin, Token},
@@ -176,7 +176,9 @@ pub fn write(settings: &Config) -> Result<Config, Error> {
     }
     let unit = Path::new(UNIT_DIR).join(UNIT);
     durable_file::Options::new().mode(0o644).write(&unit, UNIT_TEXT).map_err(failed("write", &unit))?;
-    systemctl(&["daemon-reload"])?;
+    if has_systemd() {
+        systemctl(&["daemon-reload"])?;
+    }
     Ok(config)
 }
 
@@ -298,7 +300,7 @@ pub async fn label_node(config: &Config) -> Result<(), Error> {
 
 /// Stops the service, if there is one. Containers go on.
 pub fn stop() -> Result<(), Error> {
-    if Path::new(UNIT_DIR).join(UNIT).exists() {
+    if has_systemd() && Path::new(UNIT_DIR).join(UNIT).exists() {
         systemctl(&["stop", UNIT])?;
     }
     // A supervisor that was killed has left its children.

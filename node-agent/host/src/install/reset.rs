@@ -29,9 +29,7 @@ pub async fn reset_server(
     progress: &(dyn Fn(&str) + Sync),
 ) -> Result<Config, Error> {
     kontiki::install_crypto();
-    let before = Config::installed()?
-        .filter(|_| Path::new("/run/systemd/system").exists())
-        .ok_or(Error::ResetByHand)?;
+    let before = Config::installed()?.filter(|_| super::has_systemd()).ok_or(Error::ResetByHand)?;
     if !before.has(Role::Server) {
         return Err(config::Error::OnlyNode.into());
     }
