@@ -88,7 +88,12 @@ pub struct KeyFlag {
 impl Backup {
     pub fn run(self) -> anyhow::Result<()> {
         kontiki::install_crypto();
-        let data_dir = || self.server.find().map(|(dir, _)| dir);
+        let data_dir = || -> anyhow::Result<PathBuf> {
+            host::local::server_dirs(&self.server.find()?.0)?
+                .into_iter()
+                .next()
+                .context("the cluster has no server")
+        };
         // A machine without a server can read backups too, if it is told where they are.
         let options = |s3: &S3, is_needed: bool| -> anyhow::Result<Options> {
             let own = data_dir().and_then(|dir| Ok(backup::source(&dir)?.backups));

@@ -3,7 +3,13 @@
 //! It is in a directory that only the server's user may enter, who can read the store and the keys anyway. A client sends one byte. The
 //! answer to `b` is the result of a backup as JSON. The answer to `s` is a snapshot of the store, whose checksums show if it breaks off.
 
-use std::{fs, io, path::Path, sync::Arc, time::Duration};
+use std::{
+    fs, io,
+    os::fd::AsRawFd as _,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
 
 use async_recursion::async_recursion as boxed;
 use futures::StreamExt as _;
@@ -70,12 +76,22 @@ pub async fn save_snapshot(data_dir: &Path, path: &Path) -> Result<Header, Error
 
 /// Whether a server runs in this directory that [`now`] and [`save_snapshot`] can ask.
 pub fn is_served(data_dir: &Path) -> bool {
-    std::os::unix::net::UnixStream::connect(data_dir.join(STATE).join(FILE)).is_ok()
+    address(&data_dir.join(STATE))
+        .and_then(|(_dir, path)| std::os::unix::net::UnixStream::connect(path))
+        .is_ok()
+}
+
+/// A short path to the socket, valid while the directory is open. The address of a Unix socket holds only 107 bytes.
+fn address(state_dir: &Path) -> io::Result<(fs::File, PathBuf)> {
+    let dir = fs::File::open(state_dir)?;
+    let link = PathBuf::from(format!("/proc/self/fd/{}", dir.as_raw_fd()));
+    let path = if link.exists() { link.join(FILE) } else { state_dir.join(FILE) };
+    Ok((dir, path))
 }
 
 async fn ask(data_dir: &Path, request: u8) -> Result<UnixStream, Error> {
-    let mut stream =
-        UnixStream::connect(data_dir.join(STATE).join(FILE)).await.map_err(unreachable(data_dir))?;
+    let (_dir, path) = address(&data_dir.join(STATE)).map_err(unreachable(data_dir))?;
+    let mut stream = UnixStream::connect(path).await.map_err(unreachable(data_dir))?;
     stream.write_u8(request).await.map_err(unreachable(data_dir))?;
     Ok(stream)
 }
@@ -90,7 +106,8 @@ pub(super) async fn serve(service: &Arc<Service>) {
     let path = service.state_dir.join(FILE);
     // The store's lock says that no other server uses this directory.
     drop(fs::remove_file(&path));
-    let listener = match UnixListener::bind(&path).map_err(failed("listen at", &path)) {
+    let bound = address(&service.state_dir).and_then(|(_dir, short)| UnixListener::bind(short));
+    let listener = match bound.map_err(failed("listen at", &path)) {
         Ok(listener) => listener,
         Err(why) => {
             warn!(error = client::error::chain(&why), "`kontiki backup now` will not work");

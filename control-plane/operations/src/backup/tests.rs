@@ -160,7 +160,8 @@ async fn a_restore_cancels_pending_erasures_even_if_a_webhook_is_down() {
 #[tokio::test(flavor = "multi_thread")]
 async fn only_a_backup_whose_objects_decrypt_is_kept_or_chosen() {
     let scratch = tempfile::tempdir().unwrap();
-    let dir = scratch.path();
+    // Too long for the address of a Unix socket.
+    let dir = &scratch.path().join("d".repeat(100));
     crate::lineage::create(dir).unwrap();
     let server = start(dir, "old").await.unwrap();
     let token = json!({"metadata": {"namespace": "kube-system", "name": "bootstrap-token-abcdef"}});

@@ -98,6 +98,18 @@ pub fn api_port(data_dir: &Path, port: Option<u16>) -> Result<Option<u16>, Error
     Ok(if port.is_none() && layout.exists() { Some(layout.read()?.api_port()) } else { port })
 }
 
+/// The data directories of a local cluster's servers, the running ones first. Any other directory is that of a single server.
+pub fn server_dirs(data_dir: &Path) -> Result<Vec<PathBuf>, Error> {
+    let layout = state::Layout::new(data_dir);
+    if !layout.exists() {
+        return Ok(vec![data_dir.to_owned()]);
+    }
+    let mut dirs: Vec<PathBuf> =
+        layout.read()?.servers.iter().map(|server| layout.server(&server.name)).collect();
+    dirs.sort_by_cached_key(|dir| process::running(dir).is_none());
+    Ok(dirs.iter().map(|dir| dir.join("data")).collect())
+}
+
 /// What a local cluster looks like now.
 #[derive(Clone, Debug, Serialize)]
 pub struct Status {
