@@ -19,6 +19,7 @@ mod local;
 mod machine;
 mod network;
 mod probe;
+mod server_data;
 mod volumes;
 
 use std::{
@@ -114,6 +115,7 @@ const CHECKS: &[(&str, Check)] = &[
     ("firewall", network::firewall),
     ("clock", network::clock),
     ("certificates", machine::certificates),
+    ("server-data", server_data::check),
     ("service", machine::service),
     ("servers", cluster::servers),
     ("nodes", cluster::nodes),

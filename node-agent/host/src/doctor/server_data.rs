@@ -1,0 +1,59 @@
+//! Checks that this machine's servers have their data, and keys that the other servers accept.
+
+use std::path::Path;
+
+use client::error::chain;
+use operations::{
+    backup::probe::is_rejected,
+    lineage::{self, Start},
+};
+
+use super::{Finding, Skip, Subject, Verdict, probe};
+use crate::config::Role;
+
+const RESET: &str = "kontiki reset-server --join ADDRESS --token TOKEN";
+const RESTORE: &str = "kontiki restore LOCATION --key-file FILE";
+
+pub(super) fn check(subject: &Subject) -> Result<Verdict, Skip> {
+    subject.has_cluster().and(subject.has(Role::Server))?;
+    let mut findings = Vec::new();
+    if let Some(local) = &subject.local {
+        for server in &local.cluster.servers {
+            let dir = local.layout.server(&server.name).join("data");
+            findings.extend(examine(&dir, &local.layout.pki(), local.cluster.servers.len() > 1)?);
+        }
+    } else {
+        let dir = subject.config.data_dir(Role::Server);
+        let has_peers = subject.config.get("join").or(subject.config.get("peer")).is_some();
+        findings.extend(examine(&dir, &dir.join("pki"), has_peers)?);
+    }
+    Ok(Verdict::new("nothing is missing", findings))
+}
+
+fn examine(dir: &Path, keys: &Path, has_peers: bool) -> Result<Option<Finding>, Skip> {
+    if dir.join("tls/store-client.crt").exists() {
+        // The store is external.
+        return Ok(None);
+    }
+    Ok(match lineage::decide(dir, has_peers) {
+        Err(lineage::Error::File(why)) => return Err(why.into()),
+        Err(why) => Some(Finding::new(chain(&why), format!("{RESTORE}   # if no other server is left"))),
+        Ok(Start::Found) => None,
+        Ok(Start::Join(_)) => Some(Finding::new(
+            format!(
+                "{} has no store, and needs a majority of the other servers to get the data",
+                dir.display()
+            ),
+            format!("{RESET}   # if they run and this persists; if they are lost: kontiki restore"),
+        )),
+        Ok(Start::Resume(peers)) => {
+            let peers: Vec<String> = peers.into_iter().collect();
+            probe::wait(is_rejected(keys, &peers))?.unwrap_or(false).then(|| {
+                Finding::new(
+                    "TLS with the other servers fails: this server has missed a rotation of the CA, as after its disk was reverted",
+                    format!("{RESET}   # if the clocks agree, and the cluster works without this server"),
+                )
+            })
+        }
+    })
+}
