@@ -125,3 +125,40 @@ async fn scenario() {
 async fn old_credentials_work_until_the_last_phase_and_pods_go_on() {
     tokio::time::timeout(Duration::from_secs(60), Box::pin(scenario())).await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_with_reverted_keys_gets_the_current_ones_from_its_peer() {
+    let scratch = tempfile::tempdir().unwrap();
+    let [original, first, second] = ["original", "a", "b"].map(|name| scratch.path().join(name));
+    Pki::open(&original).unwrap();
+    let revert = |dir: &std::path::Path| {
+        // The generation goes last, or the repair could begin before the revert is complete.
+        for name in Pki::FILES.into_iter().rev() {
+            let text = std::fs::read(original.join(name)).unwrap_or_default();
+            crate::files::write_private(&dir.join("pki").join(name), &text).unwrap();
+        }
+    };
+    let free = |ip: &str| std::net::TcpListener::bind((ip, 0)).unwrap().local_addr().unwrap();
+    let members = [("a", &first, free("127.0.52.1")), ("b", &second, free("127.0.52.2"))];
+    let peers = members
+        .map(|(name, _, address)| kontiki::Peer { name: name.into(), url: format!("https://{address}") });
+    let starting = members.map(|(name, dir, address)| {
+        revert(dir);
+        let server = ControlPlane::builder().name(name).data_dir(dir).create_cluster().generic();
+        server
+            .configure(|options| (options.peers, options.listen_peer) = (peers.to_vec(), Some(address)))
+            .start()
+    });
+    let scenario = async {
+        let servers = futures::future::try_join_all(starting).await.unwrap();
+        rotate(&first, &servers[0], Key::ServiceAccountKey, |now| now.phase.is_none()).await;
+        revert(&second);
+        // Any change wakes the follower, as a restart does.
+        super::state::confirm(&servers[0].store().unwrap(), 0, 0).await.unwrap();
+        let key = |dir: &std::path::Path| std::fs::read(dir.join("pki/sa.key")).unwrap();
+        while key(&second) != key(&first) {
+            tokio::time::sleep(PAUSE).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), Box::pin(scenario)).await.unwrap();
+}
