@@ -13,6 +13,7 @@ use network::{firewall, policy::Enforcer, proxy};
 use node_agent::cri;
 use operations::{
     files::failed,
+    identity::Guard,
     join::upkeep::{self, Upkeep},
 };
 use tokio::task::JoinSet;
@@ -103,7 +104,8 @@ impl Agent {
         let options = options.settled()?;
         crate::data_format::claim_for_node(&options.data_dir)?;
         let lock = upkeep::lock(&options.operations())?;
-        let objects: Arc<Remote> = Arc::new(Remote::connect(&options.servers, &options.tls()?)?);
+        let connection = Arc::new(Remote::connect(&options.servers, &options.tls()?)?);
+        let objects = Arc::new(Guard::new(connection.clone(), &options.data_dir, &options.name));
         let stop = CancellationToken::new();
         let mut parts = Parts::new();
 
@@ -131,7 +133,7 @@ impl Agent {
 
         let informers = Informers::new(objects.clone(), stop.clone());
         let (upkeep, of, ending) =
-            (Upkeep::new(&options.operations(), objects.clone())?, informers.clone(), stop.clone());
+            (Upkeep::new(&options.operations(), connection.clone())?, informers.clone(), stop.clone());
         let certificates = agent_metrics::Certificates {
             files: [options.client_certificate.clone(), options.server_certificate.clone()],
             failed_renewals: upkeep.failed_renewals.clone(),
@@ -244,7 +246,7 @@ impl Agent {
         let of_ingress: node_agent::WriteMetrics =
             Arc::new(move |text| text.push_str(&ingress_metrics.to_string()));
         let of_proxy: node_agent::WriteMetrics = Arc::new(move |text| proxy_health.write_metrics(text));
-        let requests = objects.metrics();
+        let requests = connection.metrics();
         let metrics: node_agent::WriteMetrics = Arc::new(move |text| {
             crate::metrics::write_process(text);
             requests.write(text);

@@ -11,6 +11,7 @@ use crate::help::Grouped as _;
 mod output;
 
 mod addon;
+mod adopt;
 mod agent;
 mod backup;
 mod certificate;
@@ -90,6 +91,7 @@ enum Command {
     Token(token::Token),
     Certificate(certificate::Certificate),
     Leave(leave::Leave),
+    Adopt(adopt::Adopt),
     Clusterset(clusterset::Clusterset),
     Store(Box<store::Store>),
     #[command(flatten)]
@@ -162,6 +164,7 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Token(token) => token.run(),
         Command::Certificate(certificate) => certificate.run(),
         Command::Leave(leave) => leave.run(),
+        Command::Adopt(adopt) => adopt.run(),
         Command::Clusterset(clusterset) => clusterset.run(),
         Command::Store(store) => store.run(),
         Command::Ask(ask) => store::ask(*ask),

@@ -253,6 +253,11 @@ impl Server {
         }
         kontiki::data_format::check_server(&data_dir)?;
         disk_reserve::release_if_full(&data_dir);
+        // A supervised server was checked as root, and the servers of `kontiki up` can only be copied together.
+        let is_local = data_dir.ancestors().any(|dir| dir.join("cluster.json").exists());
+        if crate::run::supervised_role().is_none() && !is_local {
+            operations::identity::check_server(&data_dir)?;
+        }
         program::block_on(async move {
             let stop = program::until_asked_to_stop()?;
             let Some(server) = stop.run_until_cancelled(builder.options(options).spawn()).await else {

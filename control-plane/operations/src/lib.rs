@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`join`] | servers and nodes join and leave; bootstrap tokens; certificate revocation |
 //! | [`lineage`] | creating a cluster; which cluster a data directory belongs to |
+//! | [`identity`] | refuses cloned data directories, and keeps a node from following another cluster |
 //! | [`pki`], [`certificates`] | the cluster's CAs and keys; the certificates of a server |
 //! | [`rotation`] | rotates those keys while the cluster runs |
 //! | [`backup`] | encrypted backups, and restoring from them |
@@ -19,6 +20,7 @@ pub mod certificates;
 pub mod encryption;
 pub mod files;
 pub mod http;
+pub mod identity;
 pub mod join;
 mod limits;
 pub mod lineage;

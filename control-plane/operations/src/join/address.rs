@@ -50,6 +50,12 @@ pub(super) fn is_local(address: IpAddr) -> bool {
     }
 }
 
+/// The address with which a data directory was last used, unless this machine has it.
+pub(crate) fn former(data_dir: &Path) -> Result<Option<IpAddr>, Error> {
+    let record = read_json::<Record>(&data_dir.join(FILE))?;
+    Ok(record.map(|record| record.address).filter(|address| !is_local(*address)))
+}
+
 /// What detection must know of the cluster.
 #[derive(Clone, Debug)]
 pub(crate) struct Network {

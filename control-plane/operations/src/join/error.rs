@@ -46,6 +46,9 @@ pub enum Error {
     /// A node with another name has joined from this directory.
     #[error("{0} belongs to the node {1}, not to {2}")]
     OtherNode(PathBuf, String, String),
+    /// The data directory belongs to another machine or cluster.
+    #[error(transparent)]
+    Identity(#[from] crate::identity::Mismatch),
     /// This data directory is locked.
     #[error("another process uses {0}")]
     InUse(PathBuf),

@@ -59,7 +59,7 @@ pub fn hostname() -> String {
 }
 
 /// The text of a file, or `None` if there is no such file.
-fn read(path: &Path) -> Result<Option<String>, Error> {
+pub(crate) fn read(path: &Path) -> Result<Option<String>, Error> {
     match std::fs::read_to_string(path) {
         Ok(text) => Ok(Some(text)),
         Err(why) if why.kind() == std::io::ErrorKind::NotFound => Ok(None),
@@ -67,7 +67,7 @@ fn read(path: &Path) -> Result<Option<String>, Error> {
     }
 }
 
-fn read_json<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, Error> {
+pub(crate) fn read_json<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, Error> {
     let parsed = read(path)?.map(|text| serde_json::from_str(&text)).transpose();
     Ok(parsed.map_err(|why| FileError { action: "understand", path: path.to_owned(), source: why.into() })?)
 }

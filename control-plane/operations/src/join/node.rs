@@ -36,6 +36,7 @@ use super::{
 use crate::{
     NodeOptions,
     files::{FileError, remove, write_json, write_private},
+    identity::{self, Ownership},
 };
 
 const OPTIONS: &str = "options.json";
@@ -100,6 +101,7 @@ pub async fn prepare(
     if !options.name.is_empty() && options.name != joined.name {
         return Err(Error::OtherNode(dir, joined.name, options.name.clone()));
     }
+    Box::pin(establish_identity(joined.configure(options), invitation)).await?;
     let given = Some(options.address).filter(|address| !address.is_loopback());
     let address = OwnAddress::settle(&dir, given, joined.address, joined.cluster.network(), FLAG)?.get();
     let has_moved = std::mem::replace(&mut joined.address, address) != address;
@@ -119,6 +121,12 @@ pub async fn prepare(
     if has_moved {
         joined.write(&dir)?;
     }
+    Ok(Some(joined))
+}
+
+/// Makes sure that this machine is the node, and has its client certificate. This comes before a new address is recorded or certified.
+async fn establish_identity(options: NodeOptions, invitation: Option<Invitation>) -> Result<(), Error> {
+    let ownership = identity::check(&options.data_dir)?;
     if let (true, Some(invitation)) = (Usage::Client.is_due(&options, Timestamp::now())?, &invitation) {
         // A machine that was switched off for a year cannot renew by itself. Its key still has the right to its name.
         let renewed = async { Usage::Client.obtain(&options, &invitation.accept().await?.0).await };
@@ -126,7 +134,25 @@ pub async fn prepare(
             info!(%why, "the token does not renew the node's certificate");
         }
     }
-    Ok(Some(joined))
+    if ownership != Ownership::Owner {
+        identity::take_over(&connect(&options).await?, &options.data_dir, &options.name, ownership).await?;
+    }
+    Ok(())
+}
+
+/// Connects to a server that is ready to answer the node.
+async fn connect(options: &NodeOptions) -> Result<client::Client, Error> {
+    let (session, name) = (signing::session(options)?, options.name.as_str());
+    let attempt = |api: client::Client| async move { api.find::<Node>("", name).await.map(|_| api.clone()) };
+    Ok(session.call(attempt).await?)
+}
+
+/// Whether another machine may be this node. If no server answers, only the data directory decides.
+async fn is_copy(options: &NodeOptions) -> bool {
+    let verified =
+        async { identity::verify(&connect(options).await?, &options.data_dir, &options.name).await };
+    identity::is_from_another_machine(&options.data_dir)
+        || matches!(Box::pin(verified).await, Err(Error::Identity(_)))
 }
 
 async fn join(options: &NodeOptions, invitation: &Invitation, validate: &Validate) -> Result<Joined, Error> {
@@ -139,6 +165,7 @@ async fn join(options: &NodeOptions, invitation: &Invitation, validate: &Validat
     let mut joined = Joined { name, address, cluster };
     let options = joined.configure(options);
     validate(&joined)?;
+    identity::reset(&options.data_dir)?;
     write_private(&options.ca, joined.cluster.ca.as_bytes())?;
     Usage::Client.obtain(&options, &session).await?;
     // A server that was just restored lists the lost ones in its first moments.
@@ -195,8 +222,12 @@ pub async fn leave(
     };
     progress("removing containers and networks");
     clean_up.await?;
-    progress(&format!("deleting the node {name}"));
-    delete_node(&options).await.map_err(|why| Error::NodeRemains(name.clone(), Box::new(why)))?;
+    if is_copy(&options).await {
+        progress(&format!("the node {name} is not deleted: it belongs to another machine"));
+    } else {
+        progress(&format!("deleting the node {name}"));
+        delete_node(&options).await.map_err(|why| Error::NodeRemains(name.clone(), Box::new(why)))?;
+    }
     remove(&dir.join(JOINED))?;
     remove(&options.client_certificate)?;
     Ok(remove(&options.server_certificate)?)

@@ -177,7 +177,9 @@ impl Upkeep {
     pub(super) async fn ask_for_servers(&self, address: &str) -> Result<(), Error> {
         let options = self.options.lock().clone();
         let (session, address) = (signing::session(&options)?, host_and_port(address));
-        let slice: EndpointSlice = session.http.objects(&address).await?.get("default", "kubernetes").await?;
+        let api = session.http.objects(&address).await?;
+        crate::identity::verify(&api, &options.data_dir, &options.name).await?;
+        let slice: EndpointSlice = api.get("default", "kubernetes").await?;
         self.set_servers(&servers(&slice));
         Ok(())
     }

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   machine   kernel, cgroups, programs, ports, disks, certificates, the service
+//!   identity  cloned disks, and a different cluster at the same address
 //!   network   firewall, clock, pods of other nodes, MTU, DNS, registries
 //!   cluster   servers, nodes, backups, upgrade, rotation
 //!   volumes   missing data, the trash
@@ -15,6 +16,7 @@
 
 mod bundle;
 mod cluster;
+mod identity;
 mod local;
 mod machine;
 mod network;
@@ -105,6 +107,7 @@ type Check = fn(&Subject) -> Result<Verdict, Skip>;
 /// Causes come before their effects, so the first finding is the one to begin with.
 const CHECKS: &[(&str, Check)] = &[
     ("config", machine::config),
+    ("identity", identity::check),
     ("kernel", machine::kernel),
     ("cgroups", machine::cgroups),
     ("programs", machine::programs),

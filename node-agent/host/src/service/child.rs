@@ -52,6 +52,8 @@ fn prepare_server(config: &mut Config) -> Result<(), Error> {
     let dir = config.data_dir(Role::Server);
     kontiki::data_format::check_server(&dir)?;
     claim(&dir)?;
+    // Before giving up root, which the firmware UUID needs.
+    operations::identity::check_server(&dir)?;
     // For backups: the server cannot read the file itself.
     let mut copy = config.clone();
     copy.remove("token");

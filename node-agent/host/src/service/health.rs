@@ -7,7 +7,7 @@ use client::grpc::ClientTls;
 use futures::future::select_ok;
 use k8s_openapi::api::{coordination::v1::Lease, core::v1::Node};
 use kontiki::agent;
-use operations::{files::read, http::Client, pki::Pki};
+use operations::{files::read, http::Client, identity, pki::Pki};
 use serde_json::Value;
 
 use super::lock;
@@ -58,6 +58,9 @@ pub enum ProbeError {
 /// the process that runs now has renewed the Node's Lease. Needs root.
 #[boxed]
 pub async fn health(config: &Config, role: Role) -> Result<(), Unhealthy> {
+    if let Some(mismatch) = identity::diagnose(&config.data_dir(role)) {
+        return Err(Unhealthy::NotReady(role, Box::new(ProbeError::Join(mismatch.into()))));
+    }
     if lock::pid(role).is_none() {
         return Err(match lock::last_error(role) {
             Some(output) => Unhealthy::Exited { role, output },
@@ -96,7 +99,7 @@ async fn agent(config: &Config) -> Result<(), ProbeError> {
     let client = node_client(&options)?;
     // All at once: a machine that is switched off would use up the time.
     let probes: Vec<_> =
-        options.servers.iter().map(|url| Box::pin(node_at(&client, url, &options.name))).collect();
+        options.servers.iter().map(|url| Box::pin(node_at(&client, url, &options))).collect();
     if probes.is_empty() {
         return Err(ProbeError::NoServers);
     }
@@ -115,22 +118,20 @@ pub(crate) fn node_options(config: &Config) -> Result<agent::Options, ProbeError
     let servers = servers.as_array().map_or(std::slice::from_ref(servers), Vec::as_slice);
     let servers = servers.iter().filter_map(Value::as_str).map(str::to_owned).collect();
     let mut options = agent::Options { name: config.name(), servers, ..agent::Options::default() };
+    options.data_dir = config.data_dir(Role::Agent);
     options.use_pki_dir(std::path::Path::new(&pki));
     Ok(options)
 }
 
-async fn node_at(client: &Client, url: &str, name: &str) -> Result<(), ProbeError> {
+async fn node_at(client: &Client, url: &str, options: &agent::Options) -> Result<(), ProbeError> {
     let address = url.trim_start_matches("https://").trim_end_matches('/');
-    let (node, lease) = node_and_lease(client, address, name).await?;
+    let api = client.objects(address).await?;
+    identity::verify(&api, &options.data_dir, &options.name).await?;
+    let (node, lease) = node_and_lease(&api, &options.name).await?;
     judge(&node, &lease, lock::started(Role::Agent.as_str()).unwrap_or_else(SystemTime::now))
 }
 
-async fn node_and_lease(
-    client: &Client,
-    address: &str,
-    name: &str,
-) -> Result<(Node, Lease), operations::http::Error> {
-    let api = client.objects(address).await?;
+async fn node_and_lease(api: &client::Client, name: &str) -> Result<(Node, Lease), operations::http::Error> {
     Ok((api.get("", name).await?, api.get("kube-node-lease", name).await?))
 }
 

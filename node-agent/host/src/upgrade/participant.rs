@@ -52,6 +52,12 @@ pub async fn participate(supervisor: Supervisor) {
         }
         let mut is_over = true;
         for participant in &mut participants {
+            // A clone must not report in the name of the original.
+            if operations::identity::is_from_another_machine(&supervisor.config().data_dir(participant.role))
+            {
+                is_over = false;
+                continue;
+            }
             let followed = Box::pin(participant.follow(&mut download)).await;
             if let Err(why) = &followed {
                 match why {

@@ -1,0 +1,226 @@
+//! Keeps a node from obeying a cluster that is not its own, or that has given its Node to another machine.
+
+use std::{
+    path::{Path, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
+    },
+};
+
+use api::{
+    Reason, Status,
+    discovery::Discovery,
+    objects::{
+        List, ListOptions, Objects, PatchType, Scope, Target, WatchOptions, WatchStream, Write, WriteOptions,
+    },
+};
+use async_recursion::async_recursion as boxed;
+use async_trait::async_trait;
+use bytes::Bytes;
+use client::{Client, error::chain};
+use k8s_openapi::api::core::v1::{Namespace, Node};
+use tokio::sync::Mutex;
+use tracing::warn;
+
+use super::{
+    Mismatch,
+    machine::{Record, generation},
+};
+use crate::{
+    files::write_private,
+    join::{Error, read},
+};
+
+pub(super) const FILE: &str = "cluster-id";
+
+/// Checks that `api` is the cluster of the node with this directory, and that the Node has not moved away. Returns the cluster's ID.
+#[boxed]
+pub async fn verify(api: &Client, data_dir: &Path, name: &str) -> Result<String, Error> {
+    let (namespace, node) = tokio::join!(api.get::<Namespace>("", "kube-system"), api.find::<Node>("", name));
+    let (id, file) = (namespace?.metadata.uid.unwrap_or_default(), data_dir.join(FILE));
+    if read(&file)?.is_some_and(|own| own.trim() != id) {
+        return Err(Mismatch::OtherCluster(file).into());
+    }
+    // A lower generation is that of a restored or recreated Node.
+    if node?.as_ref().map_or(0, generation) > Record::read(data_dir)?.generation {
+        return Err(Mismatch::Superseded(name.to_owned()).into());
+    }
+    Ok(id)
+}
+
+/// The API as a node uses it. While [`verify`] fails, it behaves like a server that is down, which stops no pod (invariant N1).
+///
+/// A change of server ends all watches, so each new list and watch is verified. So is each `NotFound`, which may start a cleanup.
+/// The first cluster that answers becomes the node's.
+pub struct Guard {
+    api: Client,
+    data_dir: PathBuf,
+    name: String,
+    /// Whether a verification has succeeded, and none has found a mismatch since.
+    is_trusted: AtomicBool,
+    /// How many verifications have started.
+    started: AtomicU64,
+    /// The number and the outcome of the last one that has finished.
+    last: Mutex<(u64, Result<(), Status>)>,
+}
+
+impl Guard {
+    /// Wraps the connection of the node with this data directory and name.
+    pub fn new(objects: Arc<dyn Objects>, data_dir: &Path, name: &str) -> Self {
+        Self {
+            api: Client::new(objects),
+            data_dir: data_dir.to_owned(),
+            name: name.to_owned(),
+            is_trusted: AtomicBool::new(false),
+            started: AtomicU64::new(0),
+            last: Mutex::new((0, Ok(()))),
+        }
+    }
+
+    async fn verified(&self) -> Result<&dyn Objects, Status> {
+        if !self.is_trusted.load(SeqCst) {
+            self.verify().await?;
+        }
+        Ok(&**self.api.objects())
+    }
+
+    /// Concurrent callers share one verification, which starts after all of them have arrived.
+    async fn verify(&self) -> Result<(), Status> {
+        let arrived = self.started.load(SeqCst);
+        let mut last = self.last.lock().await;
+        if last.0 <= arrived {
+            let number = self.started.fetch_add(1, SeqCst) + 1;
+            let outcome = verify(&self.api, &self.data_dir, &self.name).await;
+            match &outcome {
+                Ok(id) => self.trust(id),
+                Err(Error::Identity(_)) => self.is_trusted.store(false, SeqCst),
+                Err(_) => {}
+            }
+            *last = (number, outcome.map(drop).map_err(|why| Status::unavailable(chain(&why))));
+        }
+        last.1.clone()
+    }
+
+    fn trust(&self, id: &str) {
+        self.is_trusted.store(true, SeqCst);
+        let file = self.data_dir.join(FILE);
+        if !file.exists()
+            && let Err(why) = write_private(&file, id.as_bytes())
+        {
+            warn!(error = chain(&why), "cannot record the ID of the node's cluster");
+        }
+    }
+}
+
+#[async_trait]
+impl Objects for Guard {
+    async fn discover(&self) -> Result<Arc<Discovery>, Status> {
+        self.verified().await?.discover().await
+    }
+
+    async fn get(&self, target: &Target) -> Result<Bytes, Status> {
+        let response = self.verified().await?.get(target).await;
+        if response.as_ref().is_err_and(|status| status.is(Reason::NotFound)) {
+            self.verify().await?;
+        }
+        response
+    }
+
+    async fn read(&self, path: &str) -> Result<Bytes, Status> {
+        self.verified().await?.read(path).await
+    }
+
+    async fn list(&self, scope: &Scope, options: &ListOptions) -> Result<List, Status> {
+        let list = self.verified().await?.list(scope, options).await?;
+        self.verify().await.map(|()| list)
+    }
+
+    async fn watch(&self, scope: &Scope, options: &WatchOptions) -> Result<WatchStream, Status> {
+        let stream = self.verified().await?.watch(scope, options).await?;
+        self.verify().await.map(|()| stream)
+    }
+
+    async fn create(&self, target: &Target, body: Bytes, options: &WriteOptions) -> Result<Bytes, Status> {
+        self.verified().await?.create(target, body, options).await
+    }
+
+    async fn update(&self, target: &Target, body: Bytes, options: &WriteOptions) -> Result<Bytes, Status> {
+        self.verified().await?.update(target, body, options).await
+    }
+
+    async fn patch(
+        &self,
+        target: &Target,
+        kind: PatchType,
+        body: Bytes,
+        options: &WriteOptions,
+    ) -> Result<Bytes, Status> {
+        self.verified().await?.patch(target, kind, body, options).await
+    }
+
+    async fn delete(&self, target: &Target, body: Bytes, options: &WriteOptions) -> Result<Bytes, Status> {
+        self.verified().await?.delete(target, body, options).await
+    }
+
+    async fn delete_collection(
+        &self,
+        scope: &Scope,
+        selectors: &ListOptions,
+        body: Bytes,
+        options: &WriteOptions,
+    ) -> Result<(), Status> {
+        self.verified().await?.delete_collection(scope, selectors, body, options).await
+    }
+
+    async fn batch(
+        &self,
+        writes: Vec<Write>,
+        options: &WriteOptions,
+    ) -> Result<Vec<Result<Bytes, Status>>, Status> {
+        self.verified().await?.batch(writes, options).await
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use client::typed::Deletion;
+    use k8s_openapi::api::core::v1::Pod;
+    use serde_json::json;
+
+    use super::*;
+
+    fn named<K: client::Object>(name: &str) -> K {
+        serde_json::from_value(json!({"metadata": {"name": name}})).unwrap()
+    }
+
+    /// A cluster with the Node `n1`.
+    pub(crate) async fn cluster() -> Client {
+        let api = Client::new(Arc::new(client::fake::Objects::new()));
+        api.create::<Namespace>(&named("kube-system")).await.unwrap();
+        api.create::<Node>(&named("n1")).await.unwrap();
+        api
+    }
+
+    #[tokio::test]
+    async fn a_node_never_sees_the_empty_list_of_another_cluster() {
+        let (api, dir) = (cluster().await, tempfile::tempdir().unwrap());
+        let start = || Client::new(Arc::new(Guard::new(api.objects().clone(), dir.path(), "n1")));
+        let running = start();
+        running.list::<Pod>("", "").await.unwrap();
+
+        api.delete::<Namespace>("", "kube-system", &Deletion::default()).await.unwrap();
+        let mut terminating: Namespace = api.get("", "kube-system").await.unwrap();
+        terminating.spec.as_mut().unwrap().finalizers = None;
+        api.replace(&terminating, "finalize").await.unwrap();
+        running.find::<Pod>("default", "db").await.unwrap_err();
+        api.create::<Namespace>(&named("kube-system")).await.unwrap();
+        for node in [&running, &start()] {
+            assert!(chain(&node.list::<Pod>("", "").await.unwrap_err()).contains("a different cluster"));
+            node.create::<Node>(&named("n2")).await.unwrap_err();
+        }
+
+        std::fs::remove_file(dir.path().join(FILE)).unwrap();
+        running.list::<Pod>("", "").await.unwrap();
+    }
+}

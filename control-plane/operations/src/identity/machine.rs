@@ -1,0 +1,248 @@
+//! Decides whether this machine may use a data directory, and moves a node to it.
+
+use std::{
+    io,
+    net::{IpAddr, SocketAddr, TcpStream},
+    path::Path,
+    time::Duration,
+};
+
+use client::{Client, error::chain};
+use k8s_openapi::api::{coordination::v1::Lease, core::v1::Node};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use tracing::{info, warn};
+
+use super::{
+    GENERATION, Mismatch,
+    fingerprint::{Comparison, Fingerprint},
+};
+use crate::{
+    files::{FileError, write_json},
+    join::{Error, SERVER_PORT, address, read_json},
+};
+
+pub(super) const FILE: &str = "machine.json";
+/// The default ports of a server and of an agent, which firewalls between the machines leave open.
+const PORTS: [u16; 2] = [SERVER_PORT, 10250];
+/// Longest wait for a connection to each of them.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// An agent that runs renews its Lease twice in this time.
+const LEASE_SILENCE: Duration = Duration::from_secs(25);
+
+/// The content of the file.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct Record {
+    owner: Fingerprint,
+    /// The Node's [`GENERATION`] when it moved to the owner.
+    pub(super) generation: u64,
+    /// The original was seen running. Without this, a clone would take over when the original reboots.
+    is_copy: bool,
+    /// The machine on which [`adopt`] was run, until it has become the owner.
+    adopted_by: Option<Fingerprint>,
+}
+
+/// The relation of a machine to a data directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Ownership {
+    Owner,
+    /// The directory may have moved here.
+    Unconfirmed,
+    /// The operator says that it has.
+    Adopted,
+    Foreign,
+}
+
+impl Record {
+    /// A directory without the file belongs to any machine.
+    pub(super) fn read(data_dir: &Path) -> Result<Self, Error> {
+        Ok(read_json(&data_dir.join(FILE))?.unwrap_or_default())
+    }
+
+    fn write(&self, data_dir: &Path) -> Result<(), FileError> {
+        write_json(&data_dir.join(FILE), self)
+    }
+
+    fn ownership(&self, machine: &Fingerprint) -> Ownership {
+        if self.adopted_by.as_ref().is_some_and(|by| by.compare(machine) == Comparison::Same) {
+            return Ownership::Adopted;
+        }
+        match self.owner.compare(machine) {
+            Comparison::Same => Ownership::Owner,
+            Comparison::Inconclusive if !self.is_copy => Ownership::Unconfirmed,
+            Comparison::Inconclusive | Comparison::Different => Ownership::Foreign,
+        }
+    }
+
+    fn of_this_machine(generation: u64) -> Self {
+        Self { owner: Fingerprint::of_this_machine(), generation, ..Self::default() }
+    }
+
+    /// Makes this machine the owner. A failure is only logged, because a machine must start on a full disk too.
+    fn bind(&self, data_dir: &Path) {
+        let bound = Self::of_this_machine(self.generation);
+        if bound != *self
+            && let Err(why) = bound.write(data_dir)
+        {
+            warn!(error = chain(&why), "cannot record which machine owns the data directory");
+        }
+    }
+
+    fn mark_as_copy(self, data_dir: &Path) -> Error {
+        match (Self { is_copy: true, adopted_by: None, ..self }).write(data_dir) {
+            Ok(()) => Mismatch::OtherMachine(data_dir.to_owned()).into(),
+            Err(why) => why.into(),
+        }
+    }
+}
+
+/// Refuses the data directory of another machine's server, and otherwise binds it to this machine. May block for a few seconds.
+///
+/// `kontiki server` calls this. An embedded server does not by itself, because its volume may follow it from machine to machine.
+pub fn check_server(data_dir: &Path) -> Result<(), Error> {
+    if check(data_dir)? != Ownership::Owner {
+        Record::read(data_dir)?.bind(data_dir);
+    }
+    Ok(())
+}
+
+/// Returns the reason if this machine refuses to start from the directory. Changes nothing.
+pub fn diagnose(data_dir: &Path) -> Option<Mismatch> {
+    (ownership(data_dir)? == Ownership::Foreign).then(|| Mismatch::OtherMachine(data_dir.to_owned()))
+}
+
+/// Whether the directory's credentials may still be in use on another machine. Changes nothing.
+pub fn is_from_another_machine(data_dir: &Path) -> bool {
+    ownership(data_dir).is_some_and(|ownership| ownership != Ownership::Owner)
+}
+
+/// Declares that this machine replaces the one that the directory comes from. It takes effect at the next start, and deletes nothing.
+///
+/// Without `force` it fails while Kontiki answers at the former address. Returns false if no server or node has used the directory.
+pub fn adopt(data_dir: &Path, force: bool) -> Result<bool, Error> {
+    if !data_dir.join(FILE).exists() {
+        return Ok(false);
+    }
+    let former = address::former(data_dir)?.filter(|_| !force);
+    if let Some(former) = former.filter(|former| probe(*former).any(|connected| connected.is_ok())) {
+        return Err(Mismatch::OriginalAnswers(former).into());
+    }
+    // This also repairs a damaged file.
+    let record = Record::read(data_dir).unwrap_or_default();
+    Record { adopted_by: Some(Fingerprint::of_this_machine()), ..record }.write(data_dir)?;
+    Ok(true)
+}
+
+/// The part of the check that needs no server. Never returns [`Ownership::Foreign`].
+pub(crate) fn check(data_dir: &Path) -> Result<Ownership, Error> {
+    let record = Record::read(data_dir)?;
+    let ownership = record.ownership(&Fingerprint::of_this_machine());
+    match ownership {
+        Ownership::Foreign => return Err(Mismatch::OtherMachine(data_dir.to_owned()).into()),
+        Ownership::Unconfirmed if address::former(data_dir)?.is_some_and(is_switched_on) => {
+            return Err(record.mark_as_copy(data_dir));
+        }
+        Ownership::Owner => record.bind(data_dir),
+        Ownership::Unconfirmed | Ownership::Adopted => {}
+    }
+    Ok(ownership)
+}
+
+/// Moves a Node to this machine, unless another agent renews its Lease. No clocks are compared.
+pub(crate) async fn take_over(
+    api: &Client,
+    data_dir: &Path,
+    name: &str,
+    ownership: Ownership,
+) -> Result<(), Error> {
+    info!(node = name, "the machine has changed; checking that no other agent runs this node");
+    let record = Record::read(data_dir)?;
+    let before = last_renewal(api, name).await?;
+    tokio::time::sleep(LEASE_SILENCE).await;
+    if last_renewal(api, name).await?.is_some_and(|renewed| Some(renewed) != before) {
+        return Err(record.mark_as_copy(data_dir));
+    }
+    let node = api.find::<Node>("", name).await?;
+    let current = node.as_ref().map_or(0, generation);
+    if current > record.generation && ownership != Ownership::Adopted {
+        return Err(record.mark_as_copy(data_dir));
+    }
+    let next = current.max(record.generation).saturating_add(1);
+    if let Some(node) = node {
+        // Conditional, so that only one of several copies wins.
+        api.merge_seen(&node, json!({"metadata": {"annotations": {GENERATION: next.to_string()}}})).await?;
+    }
+    Ok(Record::of_this_machine(next).write(data_dir)?)
+}
+
+pub(super) fn generation(node: &Node) -> u64 {
+    node.metadata.annotations.as_ref().and_then(|all| all.get(GENERATION)?.parse().ok()).unwrap_or(0)
+}
+
+async fn last_renewal(api: &Client, name: &str) -> Result<Option<jiff::Timestamp>, client::Error> {
+    Ok(api.find::<Lease>("kube-node-lease", name).await?.and_then(|lease| Some(lease.spec?.renew_time?.0)))
+}
+
+fn ownership(data_dir: &Path) -> Option<Ownership> {
+    Some(Record::read(data_dir).ok()?.ownership(&Fingerprint::of_this_machine()))
+}
+
+/// A refused connection counts: containers keep running while their agent is stopped.
+fn is_switched_on(address: IpAddr) -> bool {
+    probe(address)
+        .any(|connected| connected.err().is_none_or(|why| why.kind() == io::ErrorKind::ConnectionRefused))
+}
+
+fn probe(address: IpAddr) -> impl Iterator<Item = io::Result<TcpStream>> {
+    PORTS
+        .into_iter()
+        .map(move |port| TcpStream::connect_timeout(&SocketAddr::new(address, port), PROBE_TIMEOUT))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Ownership::*, *};
+    use crate::identity::{guard::tests::cluster, verify};
+
+    #[test]
+    fn a_copy_stays_refused_until_it_is_adopted() {
+        for (machine, is_copy, adopted_by, expected) in [
+            ("i//a", true, None, Owner),
+            ("i//b", false, None, Unconfirmed),
+            ("i//b", true, None, Foreign),
+            ("j//b", false, None, Foreign),
+            ("j//b", true, Some("j//b"), Adopted),
+            ("j//c", true, Some("j//b"), Foreign),
+        ] {
+            let (owner, adopted_by) = (Fingerprint::parse("i//a"), adopted_by.map(Fingerprint::parse));
+            let record = Record { owner, is_copy, adopted_by, generation: 0 };
+            assert_eq!(record.ownership(&Fingerprint::parse(machine)), expected, "{machine} {record:?}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn one_machine_at_a_time_is_the_node() {
+        let api = cluster().await;
+        let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
+        let [original, moved, clone] = dirs.each_ref().map(tempfile::TempDir::path);
+        let heartbeat = async {
+            tokio::time::sleep(LEASE_SILENCE / 2).await;
+            let lease = json!({"metadata": {"namespace": "kube-node-lease", "name": "n1"},
+                "spec": {"renewTime": "2001-01-01T00:00:00.000000Z"}});
+            api.create::<Lease>(&serde_json::from_value(lease).unwrap()).await.unwrap();
+        };
+        let (outcome, ()) = tokio::join!(take_over(&api, clone, "n1", Adopted), heartbeat);
+        assert!(outcome.is_err() && Record::read(clone).unwrap().is_copy);
+        verify(&api, original, "n1").await.unwrap();
+
+        take_over(&api, moved, "n1", Unconfirmed).await.unwrap();
+        verify(&api, moved, "n1").await.unwrap();
+        assert!(matches!(verify(&api, original, "n1").await, Err(Error::Identity(Mismatch::Superseded(_)))));
+        take_over(&api, clone, "n1", Unconfirmed).await.unwrap_err();
+
+        take_over(&api, original, "n1", Adopted).await.unwrap();
+        verify(&api, original, "n1").await.unwrap();
+        verify(&api, moved, "n1").await.unwrap_err();
+    }
+}

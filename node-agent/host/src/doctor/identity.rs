@@ -1,0 +1,37 @@
+//! The check that the data directories belong to this machine and to the cluster that answers.
+
+use operations::{
+    identity::{self, Mismatch},
+    join::Error,
+};
+
+use super::{Finding, Skip, Subject, Verdict, probe};
+use crate::service::node_client;
+
+pub(super) fn check(subject: &Subject) -> Result<Verdict, Skip> {
+    subject.installed()?;
+    let local = subject
+        .config
+        .roles()
+        .into_iter()
+        .find_map(|role| identity::diagnose(&subject.config.data_dir(role)));
+    let finding = local.or_else(|| ask_cluster(subject)).map(|mismatch| {
+        let remedy = if matches!(mismatch, Mismatch::OtherCluster(_)) {
+            "kontiki restore LOCATION --key-file FILE   # on a server"
+        } else {
+            "kontiki adopt   # only if the other machine is switched off for good"
+        };
+        Finding::new(mismatch.to_string(), remedy)
+    });
+    Ok(Verdict::new("the data belongs to this machine", finding))
+}
+
+/// Other checks report a server that does not answer.
+fn ask_cluster(subject: &Subject) -> Option<Mismatch> {
+    let node = subject.node.as_ref()?;
+    let (client, address) = (node_client(node).ok()?, subject.api().ok()?);
+    let verified =
+        async { identity::verify(&client.objects(address).await?, &node.data_dir, &node.name).await };
+    let Ok(Err(Error::Identity(mismatch))) = probe::wait(verified) else { return None };
+    Some(mismatch)
+}
