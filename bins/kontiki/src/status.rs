@@ -78,6 +78,7 @@ fn table_of_servers(status: &status::Status) {
             State::NoSpace => NO_SPACE,
             State::NotReady => "not ready",
             State::PeerPortClosed => "peer port closed",
+            State::WrongClock(_) => "wrong clock or expired",
             State::Untrusted(_) => "not trusted",
             State::Unreachable(_) => "unreachable",
         };

@@ -21,6 +21,9 @@ pub const CA_CONFIG_MAP: &str = "kontiki-cluster-ca";
 /// Certificates begin to be valid this long before they are made, for clocks that are behind.
 const BACKDATE: Duration = Duration::from_secs(300);
 
+/// A CA is not reissued when the clock is corrected, so it allows for a hardware clock that runs in any local time.
+const AUTHORITY_BACKDATE: Duration = Duration::from_secs(86_400);
+
 /// Object identifier of the attribute "organization" of a subject.
 const ORGANIZATION: [u64; 4] = [2, 5, 4, 10];
 
@@ -182,6 +185,7 @@ impl Issued {
 
 fn authority_params(name: &str) -> Result<CertificateParams, Error> {
     let mut params = params(name, &[], AUTHORITY_LIFETIME)?;
+    params.not_before -= AUTHORITY_BACKDATE;
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages =
         vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign, KeyUsagePurpose::DigitalSignature];
@@ -263,6 +267,11 @@ impl Validity {
         let (_, certificate) = parse_x509_certificate(&der).ok()?;
         let validity = certificate.validity();
         Some(Self { from_s: validity.not_before.timestamp(), until_s: validity.not_after.timestamp() })
+    }
+
+    /// Whether the certificate is valid at this time.
+    pub fn contains(self, time: jiff::Timestamp) -> bool {
+        (self.from_s..self.until_s).contains(&time.as_second())
     }
 
     /// Says what an operator should know, as the rest of a sentence about the certificate: `has expired`.

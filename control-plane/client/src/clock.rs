@@ -21,19 +21,27 @@ pub fn micro_time() -> MicroTime {
 }
 
 /// The wall clock and the monotonic clock at one moment.
-pub(crate) struct Reading {
+#[derive(Clone, Copy, Debug)]
+pub struct Reading {
     wall: Timestamp,
     /// Not tokio's, which tests pause and advance.
     monotonic: std::time::Instant,
 }
 
 impl Reading {
-    pub(crate) fn now() -> Self {
+    /// Reads both clocks.
+    pub fn now() -> Self {
         Self { wall: now(), monotonic: std::time::Instant::now() }
     }
 
+    /// Reads the clocks again, and returns whether the wall clock was set in between.
+    pub fn detect_step(&mut self) -> bool {
+        let earlier = std::mem::replace(self, Self::now());
+        self.was_set_since(&earlier)
+    }
+
     /// Whether the wall clock was set, or the machine was suspended, since the earlier reading.
-    pub(crate) fn was_set_since(&self, earlier: &Self) -> bool {
+    fn was_set_since(&self, earlier: &Self) -> bool {
         let wall = self.wall.duration_since(earlier.wall).as_secs_f64();
         let monotonic = self.monotonic.duration_since(earlier.monotonic).as_secs_f64();
         (wall - monotonic).abs() > limits::CLOCK_STEP_MIN.as_secs_f64()

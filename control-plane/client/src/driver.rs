@@ -190,8 +190,7 @@ pub async fn run<K: Key>(
     // Most delays are the distance to a time in an object. One that was computed while the clock was an hour behind is an hour too long.
     let mut clock = clock::Reading::now();
     while shutdown.run_until_cancelled(tokio::time::sleep(limits::CLOCK_CHECK_PERIOD)).await.is_some() {
-        let earlier = std::mem::replace(&mut clock, clock::Reading::now());
-        if clock.was_set_since(&earlier) {
+        if clock.detect_step() {
             queue.end_delays();
         }
     }

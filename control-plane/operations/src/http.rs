@@ -231,10 +231,26 @@ impl Client {
 
 /// Whether the server ended a connection with a TLS alert. TLS 1.3 refuses a client certificate that way, after the handshake.
 pub fn is_tls_alert(error: &(dyn std::error::Error + 'static)) -> bool {
-    let causes = std::iter::successors(Some(error), |error| error.source());
-    let mut of_tls = causes
-        .filter_map(|cause| cause.downcast_ref::<io::Error>()?.get_ref()?.downcast_ref::<rustls::Error>());
-    of_tls.any(|error| matches!(error, rustls::Error::AlertReceived(_)))
+    tls_errors(error).any(|error| matches!(error, rustls::Error::AlertReceived(_)))
+}
+
+/// Whether either side refused a certificate because it has expired or is not valid yet, as happens when clocks differ.
+pub fn is_outside_validity(error: &(dyn std::error::Error + 'static)) -> bool {
+    use rustls::CertificateError::{Expired, ExpiredContext, NotValidYet, NotValidYetContext};
+    tls_errors(error).any(|error| {
+        matches!(
+            error,
+            rustls::Error::AlertReceived(rustls::AlertDescription::CertificateExpired)
+                | rustls::Error::InvalidCertificate(
+                    Expired | ExpiredContext { .. } | NotValidYet | NotValidYetContext { .. }
+                )
+        )
+    })
+}
+
+fn tls_errors<'a>(error: &'a (dyn std::error::Error + 'static)) -> impl Iterator<Item = &'a rustls::Error> {
+    let causes = std::iter::successors(Some(error), |&error| error.source());
+    causes.filter_map(|cause| cause.downcast_ref::<io::Error>()?.get_ref()?.downcast_ref::<rustls::Error>())
 }
 
 fn unusable(why: impl Into<Cause>) -> Error {

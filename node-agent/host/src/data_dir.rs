@@ -32,7 +32,8 @@ const VOLUMES: &str = "agent/volumes";
 const TRASH: &str = ".trash";
 const RECORDS: &str = ".records";
 /// The files that an agent creates in `pki`.
-const AGENT_KEYS: [&str; 5] = ["ca.crt", "client.crt", "server.crt", "server.key", "client.key"];
+const AGENT_KEYS: [&str; 6] =
+    ["ca.crt", "client.crt", "client.spare", "server.crt", "server.key", "client.key"];
 
 /// The names that an agent creates. `*` matches any text.
 const AGENT_NAMES: &[&str] = &[

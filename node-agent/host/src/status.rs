@@ -100,6 +100,8 @@ pub enum State {
     PeerPortClosed,
     /// It does not accept this machine's certificate, or this machine does not accept its.
     Untrusted(String),
+    /// Its certificate or this machine's has expired or is not valid yet, by the clock of the other side.
+    WrongClock(String),
     /// Nothing answers.
     Unreachable(String),
 }
@@ -327,6 +329,11 @@ impl Access {
             },
             Err(Error::Refused { code: 401 | 403, message, .. }) => State::Untrusted(message),
             Err(Error::Refused { .. } | Error::Decode(_) | Error::NoServer) => State::NotReady,
+            Err(Error::Untrusted { why, .. } | Error::Connection { why, .. })
+                if operations::http::is_outside_validity(&*why) =>
+            {
+                State::WrongClock(chain(&*why))
+            }
             Err(Error::Untrusted { why, .. } | Error::Tls(why)) => State::Untrusted(why.to_string()),
             Err(Error::Connection { why, .. }) if operations::http::is_tls_alert(&*why) => {
                 State::Untrusted(chain(&*why))

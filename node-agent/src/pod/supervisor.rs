@@ -107,6 +107,7 @@ impl Supervisor {
             self.listen().await;
             self.relist(&shutdown).await;
             let mut relist = self.relist_timer();
+            let mut clock = client::clock::Reading::now();
             let mut strays = interval_at(Instant::now(), limits::VOLUME_GC);
             let mut reopen = interval_at(Instant::now() + limits::EVENTS_RETRY, limits::EVENTS_RETRY);
             loop {
@@ -124,6 +125,10 @@ impl Supervisor {
                         relist = self.relist_timer();
                     }
                     _ = relist.tick() => {
+                        // The tokens of pods may have become invalid.
+                        if clock.detect_step() {
+                            self.workers.values().for_each(Handle::wake);
+                        }
                         self.relist(&shutdown).await;
                         self.mirror();
                     }

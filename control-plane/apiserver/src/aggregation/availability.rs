@@ -3,7 +3,7 @@
 //! Whether extension servers answer: the condition `Available` of APIServices, and what they say they serve
 //! (kube-aggregator `pkg/controllers/status`).
 
-use std::{collections::BTreeMap, sync::Arc, time::Instant};
+use std::{collections::BTreeMap, sync::Arc};
 
 use api::{Status, objects::Target};
 use futures::{StreamExt as _, stream};
@@ -34,16 +34,18 @@ pub(super) fn own_identity() -> Identity {
 /// Asks every extension server from time to time, until shutdown. `client_ca`: the CAs whose client certificates this server trusts.
 pub async fn follow(aggregator: Arc<Aggregator>, client_ca: crate::Pem, shutdown: CancellationToken) {
     let work = async {
-        let (mut shown_since, mut published) = (Instant::now(), String::new());
+        let (mut shown_since, mut published) = (jiff::Timestamp::now(), String::new());
         loop {
             let trusted = client_ca.read().unwrap_or_else(|_| published.clone());
-            let is_old = shown_since.elapsed() > limits::FRONT_PROXY_AGE_MAX;
+            // By the wall clock, as the certificate's dates are: it may have been corrected since.
+            let age = jiff::Timestamp::now().duration_since(shown_since);
+            let is_old = age.is_negative() || age.unsigned_abs() > limits::FRONT_PROXY_AGE_MAX;
             if is_old || trusted != published || aggregator.identity.load().is_none() {
                 match identity::take_up(&aggregator.registry, &caller(), &trusted).await {
                     Ok(identity) => {
                         aggregator.identity.store(Arc::new(Some(identity)));
                         aggregator.clients.forget();
-                        (shown_since, published) = (Instant::now(), trusted);
+                        (shown_since, published) = (jiff::Timestamp::now(), trusted);
                     }
                     Err(why) => tracing::debug!(%why, "no certificate for extension servers yet"),
                 }

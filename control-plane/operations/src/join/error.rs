@@ -103,6 +103,11 @@ pub enum Error {
     /// The addresses of the servers or the node's certificate cannot be used.
     #[error(transparent)]
     Connect(#[from] client::grpc::ConnectError),
+    /// The clock was set to a time at which the node has no valid certificate.
+    #[error(
+        "the clock was set, and the node's certificate is not valid at the new time: start again to renew it"
+    )]
+    ClockSet,
     /// The machine has another address now.
     #[error("the address of this machine has changed from {old} to {new}: start again to use it")]
     Moved {

@@ -26,6 +26,7 @@ mod pinning;
 pub mod revocation;
 pub mod server;
 mod signing;
+mod spare;
 #[cfg(test)]
 pub(crate) mod tests;
 mod token;

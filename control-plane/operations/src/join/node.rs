@@ -32,6 +32,7 @@ use super::{
     cluster_info::Settings,
     read_json,
     signing::{self, Usage},
+    spare,
 };
 use crate::{
     NodeOptions,
@@ -127,6 +128,7 @@ pub async fn prepare(
 /// Makes sure that this machine is the node, and has its client certificate. This comes before a new address is recorded or certified.
 async fn establish_identity(options: NodeOptions, invitation: Option<Invitation>) -> Result<(), Error> {
     let ownership = identity::check(&options.data_dir)?;
+    spare::select(&options, Timestamp::now())?;
     if let (true, Some(invitation)) = (Usage::Client.is_due(&options, Timestamp::now())?, &invitation) {
         // A machine that was switched off for a year cannot renew by itself. Its key still has the right to its name.
         let renewed = async { Usage::Client.obtain(&options, &invitation.accept().await?.0).await };
@@ -168,6 +170,8 @@ async fn join(options: &NodeOptions, invitation: &Invitation, validate: &Validat
     identity::reset(&options.data_dir)?;
     write_private(&options.ca, joined.cluster.ca.as_bytes())?;
     Usage::Client.obtain(&options, &session).await?;
+    // A certificate from before the join may be for another name.
+    remove(&spare::path(&options))?;
     // A server that was just restored lists the lost ones in its first moments.
     if let Ok((_, current)) = Box::pin(invitation.accept()).await {
         joined.cluster.servers = current.servers;
@@ -230,6 +234,7 @@ pub async fn leave(
     }
     remove(&dir.join(JOINED))?;
     remove(&options.client_certificate)?;
+    remove(&spare::path(&options))?;
     Ok(remove(&options.server_certificate)?)
 }
 

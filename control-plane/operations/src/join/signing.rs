@@ -70,6 +70,9 @@ impl Usage {
         while Instant::now() < deadline {
             let request = session.call(|api| async move { api.get("", name).await }).await?;
             if let Some(certificate) = answer(request)? {
+                if self == Self::Client {
+                    super::spare::save(options)?;
+                }
                 return Ok(write_private(certificate_path, &certificate)?);
             }
             tokio::time::sleep(POLL).await;

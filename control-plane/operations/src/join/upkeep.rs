@@ -10,11 +10,11 @@ use std::{
     time::Duration,
 };
 
-use client::{Informers, error::chain, grpc::Remote, informer::Selection};
+use client::{Informers, backoff::Backoff, clock::Reading, error::chain, grpc::Remote, informer::Selection};
 use jiff::Timestamp;
 use k8s_openapi::api::{core::v1::ConfigMap, discovery::v1::EndpointSlice};
 use parking_lot::Mutex;
-use tokio::net::TcpStream;
+use tokio::{net::TcpStream, time::Instant};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
@@ -24,11 +24,16 @@ use super::{
     invitation::{Session, host_and_port},
     node::{self, Joined},
     signing::{self, Usage},
+    spare,
 };
 use crate::NodeOptions;
 
-/// How often certificates are looked at. One that is due has four months left, so a failure can wait as long.
+/// How often certificates are looked at. One that is due has four months left.
 const RENEWAL_CHECK: Duration = Duration::from_secs(3600);
+/// How often the clock is checked for a step, after which certificates are looked at immediately.
+const CLOCK_CHECK: Duration = Duration::from_secs(5);
+/// Wait after a renewal has failed. After a step, the server needs a moment for its own certificates.
+const RENEWAL_RETRY: Backoff = Backoff { first: CLOCK_CHECK, max: RENEWAL_CHECK };
 /// Wait after a new CA could not be taken into use. Each attempt may leave a CertificateSigningRequest for an hour.
 const CA_RETRY: Duration = Duration::from_secs(15);
 /// How often the list of servers in memory, and whether the node is to leave, are looked at.
@@ -75,17 +80,9 @@ impl Upkeep {
 
     /// Works until `stop`, or fails when the node is to leave.
     pub async fn run(self, informers: Informers, stop: CancellationToken) -> Result<(), Error> {
-        let renewing = async {
-            loop {
-                if let Err(why) = Box::pin(self.renew(Timestamp::now())).await {
-                    warn!(error = chain(&why), "a certificate of the node could not be renewed");
-                }
-                tokio::time::sleep(RENEWAL_CHECK).await;
-            }
-        };
         tokio::select! {
             () = stop.cancelled() => Ok(()),
-            () = renewing => Ok(()),
+            why = Box::pin(self.maintain_certificates()) => Err(why),
             () = Box::pin(self.follow_ca(&informers)) => Ok(()),
             () = Box::pin(self.rediscover(&informers)) => Ok(()),
             () = Box::pin(self.certify_address()) => Ok(()),
@@ -93,14 +90,47 @@ impl Upkeep {
         }
     }
 
+    /// Returns only if the node needs a token from the server on its machine, which it gets when it starts.
+    async fn maintain_certificates(&self) -> Error {
+        let options = self.options.lock().clone();
+        let has_own_server = options.join_address.as_deref().is_some_and(|join| join.starts_with("127."));
+        let (mut clock, mut due, mut failures) = (Reading::now(), Instant::now(), 0_u32);
+        loop {
+            let (was_set, now) = (clock.detect_step(), Timestamp::now());
+            if was_set {
+                (due, failures) = (Instant::now(), 0);
+            }
+            if Instant::now() >= due {
+                let renewed = Box::pin(self.renew(now)).await;
+                if was_set && has_own_server && spare::valid_since(&options.client_certificate, now).is_none()
+                {
+                    return Error::ClockSet;
+                }
+                if let Err(why) = renewed {
+                    warn!(error = chain(&why), "a certificate of the node could not be renewed");
+                    failures = failures.saturating_add(1);
+                    due = Instant::now() + RENEWAL_RETRY.after(failures);
+                } else {
+                    (due, failures) = (Instant::now() + RENEWAL_CHECK, 0);
+                }
+            }
+            tokio::time::sleep(CLOCK_CHECK).await;
+        }
+    }
+
     /// Renews the certificates that are due at `now`. The agent's server reads its files again by itself.
     pub(super) async fn renew(&self, now: Timestamp) -> Result<(), Error> {
         let options = self.options.lock().clone();
+        if spare::select(&options, now)? {
+            self.reconnect()?;
+        }
         for (at, usage) in [Usage::Client, Usage::Serving].into_iter().enumerate() {
             if usage.is_due(&options, now)? {
                 let renewed = usage.renew(&options).await;
                 self.failed_renewals[at].fetch_add(renewed.is_err().into(), Ordering::Relaxed);
                 renewed?;
+                // The signer's clock may be wrong.
+                spare::select(&options, Timestamp::now())?;
                 self.reconnect()?;
                 info!(?usage, "a certificate of the node was renewed");
             }

@@ -55,6 +55,10 @@ fn server_finding(Server { member, address, state }: &Server) -> Option<Finding>
                 "nft list ruleset   # on both: open that port".to_owned(),
             )
         }
+        State::WrongClock(why) => (
+            format!("cannot be used, because a clock is wrong or a certificate has expired ({why})"),
+            "timedatectl set-ntp true   # on both; Kontiki recovers once the clocks are right".to_owned(),
+        ),
         State::Untrusted(why) => (
             format!("refuses this machine's certificate, or has one of another CA ({why})"),
             "kontiki install --join ADDRESS --token TOKEN   # if the clocks agree".to_owned(),

@@ -272,12 +272,15 @@ pub(super) fn certificates(subject: &Subject) -> Result<Verdict, Skip> {
         ]);
     }
     let (now, mut ends) = (i64::try_from(now_unix_ms() / 1000).unwrap_or(i64::MAX), Vec::new());
-    for (file, remedy) in files {
+    for (file, mut remedy) in files {
         let problem = match fs::read(&file).map(|pem| Validity::of(&pem)) {
             Err(why) => Some(format!("cannot be read: {why}")),
             Ok(None) => Some("is damaged".to_owned()),
             Ok(Some(validity)) => {
                 ends.push(validity.until_s);
+                if now < validity.from_s {
+                    "timedatectl set-ntp true".clone_into(&mut remedy);
+                }
                 validity.check(now).err().map(|why| why.to_string())
             }
         };

@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use apiserver::pki::Validity;
 use async_recursion::async_recursion as boxed;
 use client::error::chain;
 use nix::unistd::{Uid, User};
@@ -59,7 +60,7 @@ pub async fn renew_kubeconfig(config: Config) {
     let ca = [keys.join("ca.crt"), keys.join("ca.key")];
     loop {
         let is_due = modified(Path::new(KUBECONFIG)).map_or(ca[0].exists(), |written| {
-            written.elapsed().is_ok_and(|age| age > AGE_MAX)
+            fs::read_to_string(KUBECONFIG).is_ok_and(|text| is_stale(&text, client::clock::now()))
                 || ca.iter().any(|file| modified(file) > Some(written))
         });
         if is_due && let Err(why) = issue(&config) {
@@ -68,6 +69,15 @@ pub async fn renew_kubeconfig(config: Config) {
         }
         tokio::time::sleep(CHECK).await;
     }
+}
+
+/// Whether the certificate in a kubeconfig is old, or was issued while the clock was ahead.
+fn is_stale(kubeconfig: &str, now: jiff::Timestamp) -> bool {
+    let context = api::kubeconfig::Context::parse(kubeconfig, Some("kontiki"), &|_| Ok(Vec::new()));
+    let validity = context.ok().and_then(|context| Validity::of(&context.client_certificate?));
+    validity.is_some_and(|validity| {
+        !validity.contains(now) || now.as_second().abs_diff(validity.from_s) > AGE_MAX.as_secs()
+    })
 }
 
 /// Removes the links of root, of the user of sudo, and of the file's owner.
@@ -107,4 +117,17 @@ fn user() -> Option<User> {
 
 fn by_id(id: u32) -> Option<User> {
     User::from_uid(Uid::from_raw(id)).ok().flatten()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_kubeconfig_is_reissued_when_it_is_old_or_from_the_future() {
+        let server = ("kontiki".to_owned(), "https://127.0.0.1:6443".to_owned());
+        let text = Pki::create().unwrap().admin_kubeconfig(&[server]).unwrap();
+        let after = |hours| is_stale(&text, client::clock::now() + jiff::SignedDuration::from_hours(hours));
+        assert_eq!([-2, 0, 29 * 24, 31 * 24].map(after), [true, false, false, true]);
+    }
 }

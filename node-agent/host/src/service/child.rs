@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use apiserver::pki::Validity;
 use client::error::chain;
 use nix::unistd::{self, Gid, Uid};
 use operations::{
@@ -34,8 +35,6 @@ pub const STORE_ADDRESS: &str = "127.0.0.1:2379";
 const TOKEN_LIFETIME: SignedDuration = SignedDuration::from_mins(5);
 /// How often that node looks whether the server is ready.
 const SERVER_POLL: Duration = Duration::from_millis(250);
-/// A client certificate is renewed after eight months. One of this age may have expired while the machine was off, and needs a token.
-const CERTIFICATE_AGE_MAX: Duration = Duration::from_secs(350 * 24 * 3600);
 
 /// Reads the configuration and returns the flags of a role. A server also gives up root, so this comes before any runtime starts.
 pub fn prepare_child(role: Role, flags: &Flags) -> Result<Vec<String>, Error> {
@@ -197,9 +196,10 @@ fn prepare_agent(config: &mut Config) -> Result<(), Error> {
         // The node keeps the name with which it joined.
         config.remove("name");
     }
-    let issued = fs::metadata(dir.join("pki/client.crt")).and_then(|file| file.modified());
-    let is_old = issued.is_ok_and(|time| time.elapsed().is_ok_and(|age| age > CERTIFICATE_AGE_MAX));
-    if (!has_joined || is_old) && !dir.join("left").exists() {
+    // A certificate that expired while the machine was off, or was issued under a wrong clock, can only be replaced with a token.
+    let validity = fs::read(dir.join("pki/client.crt")).ok().and_then(|pem| Validity::of(&pem));
+    let is_invalid = validity.is_some_and(|validity| !validity.contains(client::clock::now()));
+    if (!has_joined || is_invalid) && !dir.join("left").exists() {
         let token = program::block_on(own_token(config))??;
         config.set("token", token);
     }

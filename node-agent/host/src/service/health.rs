@@ -15,6 +15,8 @@ use crate::config::{Config, Role};
 
 /// Longest that one probe takes.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a renewal of a node's Lease is valid.
+const LEASE_DURATION: Duration = Duration::from_secs(40);
 
 /// Why a role is not healthy.
 #[derive(Debug, thiserror::Error)]
@@ -128,7 +130,10 @@ async fn node_at(client: &Client, url: &str, options: &agent::Options) -> Result
     let api = client.objects(address).await?;
     identity::verify(&api, &options.data_dir, &options.name).await?;
     let (node, lease) = node_and_lease(&api, &options.name).await?;
-    judge(&node, &lease, lock::started(Role::Agent.as_str()).unwrap_or_else(SystemTime::now))
+    let started = lock::started(Role::Agent.as_str()).unwrap_or_else(SystemTime::now);
+    // After the clock was set back, the start lies in the future, and any recent renewal counts.
+    let now = SystemTime::now();
+    judge(&node, &lease, if started > now { now - LEASE_DURATION } else { started })
 }
 
 async fn node_and_lease(api: &client::Client, name: &str) -> Result<(Node, Lease), operations::http::Error> {
