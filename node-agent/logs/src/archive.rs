@@ -23,6 +23,7 @@ use tracing::{debug, error, warn};
 use crate::{
     Budget, Identity, Protocol, SearchError,
     budget::{self, Candidate},
+    clock::RetentionClock,
     limits,
     reader::Record,
     segment::{self, Name, Source},
@@ -98,9 +99,11 @@ impl Archive {
     /// Links, compresses and removes files until shutdown.
     #[boxed]
     pub async fn run(self: Arc<Self>, shutdown: CancellationToken) {
+        let mut clock = RetentionClock::load(self.root.with_extension("clock"));
         loop {
+            let now = clock.advance(Timestamp::now(), limits::UPKEEP);
             let (archive, stop) = (Arc::clone(&self), shutdown.clone());
-            let upkeep = tokio::task::spawn_blocking(move || archive.upkeep(Timestamp::now(), &stop));
+            let upkeep = tokio::task::spawn_blocking(move || archive.upkeep(now, &stop));
             if let Err(error) = upkeep.await {
                 warn!(%error, "the upkeep of kept logs was interrupted");
             }

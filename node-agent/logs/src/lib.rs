@@ -32,6 +32,7 @@
 
 mod archive;
 mod budget;
+mod clock;
 mod forward;
 mod identity;
 mod limits;

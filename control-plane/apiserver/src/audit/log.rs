@@ -221,7 +221,8 @@ impl Rotating {
             age_max: Duration::from_secs(options.log_age_days_max * 24 * 3600),
         };
         log.reopen()?;
-        log.sweep(Timestamp::now());
+        // Only by number: just after a boot, the clock may be years ahead.
+        log.sweep(Timestamp::UNIX_EPOCH);
         Ok(log)
     }
 

@@ -1,0 +1,58 @@
+//! The time by which logs expire.
+//!
+//! A machine that boots with its clock a year ahead must not delete its logs. So this clock is saved across restarts, and follows the
+//! wall clock at a bounded speed.
+
+use std::{fs, path::PathBuf, time::Duration};
+
+use jiff::{SignedDuration, Timestamp};
+use tracing::debug;
+
+/// How much faster than real time it runs while it is behind, as after the machine was switched off.
+const CATCH_UP_FACTOR: u32 = 2;
+/// How far it advances between two writes of its file.
+const SAVE_INTERVAL: SignedDuration = SignedDuration::from_mins(10);
+
+pub(crate) struct RetentionClock {
+    file: PathBuf,
+    time: Option<Timestamp>,
+    saved: Option<Timestamp>,
+}
+
+impl RetentionClock {
+    pub(crate) fn load(file: PathBuf) -> Self {
+        let time = fs::read_to_string(&file).ok().and_then(|text| text.parse().ok());
+        Self { file, time, saved: time }
+    }
+
+    /// Returns the time after `elapsed` has really passed. It is never later than `wall`.
+    pub(crate) fn advance(&mut self, wall: Timestamp, elapsed: Duration) -> Timestamp {
+        let before = self.time.unwrap_or(wall);
+        let time = wall.clamp(before, before.checked_add(elapsed * CATCH_UP_FACTOR).unwrap_or(before));
+        self.time = Some(time);
+        if self.saved.is_none_or(|saved| time.duration_since(saved) >= SAVE_INTERVAL) {
+            match durable_file::write(&self.file, time.to_string()) {
+                Ok(()) => self.saved = Some(time),
+                Err(error) => debug!(%error, "cannot save the clock of log retention"),
+            }
+        }
+        time.min(wall)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_boot_with_a_wrong_clock_does_not_age_the_logs() {
+        let dir = tempfile::tempdir().unwrap();
+        let hour = |hour: i64| Timestamp::from_second(hour * 3600).unwrap();
+        for (wall, expected) in
+            [(100, 100), (101, 101), (9000, 103), (0, 0), (104, 104), (107, 106), (108, 108)]
+        {
+            let mut clock = RetentionClock::load(dir.path().join("clock"));
+            assert_eq!(clock.advance(hour(wall), Duration::from_secs(3600)), hour(expected), "{wall}");
+        }
+    }
+}
