@@ -235,11 +235,19 @@ async fn manifests_are_applied_in_order_and_pruned_only_when_all_files_are_sound
         }
     };
     wait_for("applied Backup b").await;
+    let existing =
+        serde_json::json!({"metadata": {"namespace": "default", "name": "own"}, "data": {"a": "b"}});
+    let existing: ConfigMap = client.create(&serde_json::from_value(existing).unwrap()).await.unwrap();
+    write("label.yaml", "{apiVersion: v1, kind: ConfigMap, metadata: {name: own, labels: {team: a}}}");
+    wait_for("applied ConfigMap default/own").await;
+    fs::remove_file(dir.path().join("label.yaml")).unwrap();
     write("a.yaml", "kind: [");
     wait_for("a.yaml: ").await;
     client.get::<ConfigMap>("made", "m").await.unwrap();
     write("a.yaml", map);
     wait_for("deleted Backup b").await;
+    let released = client.get::<ConfigMap>("default", "own").await.unwrap();
+    assert_eq!((released.data, released.metadata.labels.unwrap_or_default().len()), (existing.data, 0));
     server.objects().get(&backup("b")).await.unwrap_err();
     client.get::<ConfigMap>("made", "m").await.unwrap();
     server.stop().await.unwrap();

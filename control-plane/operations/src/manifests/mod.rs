@@ -2,6 +2,7 @@
 //!
 //! Every server has a directory of its own, and records in an inventory which objects that holds. So the directories need not be equal:
 //!
+//! - Only an object that a manifest created is deleted. Any other object only loses the fields that the manifest set.
 //! - An object is deleted by the last server that had it. A server that never had it deletes nothing.
 //! - Of two different manifests of one object, the one that changed last is applied.
 //! - Nothing is deleted while a file cannot be read or applied, while a file or a subdirectory is empty, or while the directory is missing.
@@ -28,6 +29,8 @@ use self::{
 
 /// The field manager of what is applied.
 const FIELD_MANAGER: &str = "kontiki-manifests";
+/// Marks an object that a manifest created. The value names the object, because annotations get copied to other objects.
+const CREATED: &str = "kontiki.io/created-by-manifest";
 /// An object with this annotation set to `false` is never deleted.
 const PRUNE: &str = "kontiki.io/prune";
 

@@ -13,12 +13,12 @@ use client::{
     events::{EventType, Recorder},
     typed::{Deletion, Propagation},
 };
-use serde_json::Value;
+use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use tracing::info;
 
 use super::{
-    FIELD_MANAGER, PRUNE,
+    CREATED, FIELD_MANAGER, PRUNE,
     directory::{Content, Manifest},
     inventory, limits,
     plan::{Key, plan},
@@ -117,6 +117,7 @@ impl Applier {
 
     async fn apply(&mut self, one: &Resolved<'_>) -> Result<(), Status> {
         let (objects, before) = (self.client.objects(), self.get(&one.target).await?);
+        let is_ours = before.as_ref().is_none_or(|object| was_created(&one.key, object));
         let before = before.as_ref().map(meta::resource_version);
         let last = self.applied.get(&one.key);
         if last.is_some_and(|(hash, version)| *hash == one.hash && Some(version.as_str()) == before) {
@@ -127,6 +128,7 @@ impl Applier {
         if let (true, Some(metadata)) = (one.key.2.is_empty(), object["metadata"].as_object_mut()) {
             metadata.remove("namespace");
         }
+        mark(&one.key, &mut object, is_ours);
         let (kind, options) = (PatchType::Apply { force: true }, self.client.write_options());
         let after = objects.patch(&one.target, kind, object.to_string().into(), options).await?;
         let after: Value = serde_json::from_slice(&after).map_err(Status::internal)?;
@@ -154,10 +156,31 @@ impl Applier {
             self.record("Kept", format!("{key} was removed from the manifests, and is kept: {why}"));
             return Ok(());
         }
+        if !was_created(key, &object) {
+            return self.release(key, &target, &object).await;
+        }
         let deletion =
             Deletion { propagation: Some(Propagation::Background), ..Deletion::of_uid(meta::uid(&object)) };
         self.client.objects().delete(&target, deletion.body(), self.client.write_options()).await?;
         self.record("Pruned", format!("deleted {key}, which was removed from the manifests"));
+        Ok(())
+    }
+
+    /// Gives up the manifest's fields by applying an empty one. Fields that another manager has too stay.
+    async fn release(&self, key: &Key, target: &Target, object: &Value) -> Result<(), Status> {
+        let metadata = json!({"name": meta::name(object), "uid": meta::uid(object)});
+        let empty = json!({"apiVersion": object["apiVersion"], "kind": object["kind"], "metadata": metadata});
+        let (kind, options) = (PatchType::Apply { force: false }, self.client.write_options());
+        let fields = match self.client.objects().patch(target, kind, empty.to_string().into(), options).await
+        {
+            Ok(_) => "are removed",
+            Err(why) if why.is(Reason::Invalid) => "stay, because it would be invalid without them",
+            Err(why) => return Err(why),
+        };
+        self.record(
+            "Released",
+            format!("{key} is kept, as no manifest created it; the manifest's fields {fields}"),
+        );
         Ok(())
     }
 
@@ -201,15 +224,31 @@ fn resolve<'a>(manifest: &'a Manifest, discovery: &Discovery) -> Result<Resolved
     })
 }
 
+fn was_created(key: &Key, object: &Value) -> bool {
+    meta::annotation(object, CREATED) == Some(key.to_string().as_str())
+}
+
+/// Sets or removes [`CREATED`]. A manifest that was exported from a cluster may have it already.
+fn mark(key: &Key, manifest: &mut Value, is_ours: bool) {
+    let annotations = &manifest["metadata"]["annotations"];
+    if is_ours && (annotations.is_null() || annotations.is_object()) {
+        manifest["metadata"]["annotations"][CREATED] = key.to_string().into();
+    } else if let Some(Value::Object(annotations)) = manifest.pointer_mut("/metadata/annotations") {
+        annotations.remove(CREATED);
+    }
+}
+
+/// Why an object is neither deleted nor released.
 fn reason_to_keep(key: &Key, object: &Value, holder: Option<&str>) -> Option<String> {
     let entries = object["metadata"]["managedFields"].as_array().into_iter().flatten();
-    // A manifest with nothing but a name, as of many ServiceAccounts, leaves no entry.
     let managers: Vec<&Value> =
         entries.filter(|entry| entry.get("subresource").is_none()).map(|entry| &entry["manager"]).collect();
     if let Some(server) = holder {
         Some(format!("the server {server} has it too"))
     } else if KEPT.contains(&(key.0.as_str(), key.1.as_str())) {
         Some("objects of this kind are only deleted by hand".to_owned())
+    } else if key.1 == "StatefulSet" && !was_created(key, object) {
+        Some("without the manifest's fields it could scale down and delete claims".to_owned())
     } else if meta::annotation(object, PRUNE) == Some("false") {
         Some(format!("it has the annotation {PRUNE}"))
     } else if !managers.is_empty() && !managers.iter().any(|manager| **manager == FIELD_MANAGER) {
@@ -221,15 +260,12 @@ fn reason_to_keep(key: &Key, object: &Value, holder: Option<&str>) -> Option<Str
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]
     fn only_what_a_manifest_made_and_holds_no_data_is_deleted() {
         let is_kept = |kind: &str, manager: &str, prune: &str, holder| {
-            let object =
-                json!({"metadata": {"annotations": {PRUNE: prune}, "managedFields": [{"manager": manager}]}});
+            let object = json!({"metadata": {"annotations": {PRUNE: prune, CREATED: format!("{kind} a")}, "managedFields": [{"manager": manager}]}});
             reason_to_keep(&Key(String::new(), kind.into(), String::new(), "a".into()), &object, holder)
                 .is_some()
         };
@@ -238,5 +274,13 @@ mod tests {
         assert!(is_kept("ConfigMap", FIELD_MANAGER, "false", None));
         assert!(is_kept("ConfigMap", "kubectl", "true", None));
         assert!(is_kept("Namespace", FIELD_MANAGER, "true", None));
+    }
+
+    #[test]
+    fn fields_that_protect_data_are_not_released() {
+        for (group, kind) in [("", "Namespace"), ("apps", "StatefulSet")] {
+            let key = Key(group.into(), kind.into(), String::new(), "a".into());
+            assert!(reason_to_keep(&key, &json!({"metadata": {}}), None).is_some());
+        }
     }
 }
