@@ -96,6 +96,10 @@ pub(crate) async fn start(mut plan: Plan) -> Result<ControlPlane, Error> {
         Box::pin(backup::volumes::protect(&plan.options.data_dir, &registry))
             .await
             .map_err(Error::Registry)?;
+        #[cfg(feature = "multicluster")]
+        backup::clusterset::suspend_members(&plan.options.data_dir, &registry)
+            .await
+            .map_err(Error::Registry)?;
     }
     let mut recorder = match store.clone().filter(|_| !plan.in_memory) {
         Some(store) => Some(Recorder::open(this.clone(), store, registry.encryption().clone()).await?),

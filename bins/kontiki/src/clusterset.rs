@@ -56,6 +56,8 @@ enum Command {
         /// Name of the member
         name: String,
     },
+    /// At a hub that was restored from a backup: let the members connect again
+    Resume,
     /// List the members with their health, and say whether the hub is in reach
     Status,
 }
@@ -107,6 +109,10 @@ impl Command {
                     "{name} is removed. If it is out of reach now, run `kontiki clusterset leave` there"
                 );
             }
+            Self::Resume => match admin::resume(cluster.client()).await?.as_slice() {
+                [] => println!("no member is suspended"),
+                members => println!("these members can connect again: {}", members.join(", ")),
+            },
             Self::Status => show(&admin::status(cluster.client()).await?),
         }
         Ok(())
@@ -114,7 +120,7 @@ impl Command {
 }
 
 fn show(status: &admin::Status) {
-    let admin::Status { name, hub, is_leaving, hub_failure, members } = status;
+    let admin::Status { name, hub, is_leaving, is_suspended, hub_failure, members } = status;
     let hub = harmless(hub);
     println!(
         "This cluster is {name}{}; the hub is {hub}.",
@@ -122,6 +128,9 @@ fn show(status: &admin::Status) {
     );
     if let Some(why) = hub_failure.as_deref().map(harmless) {
         println!("The hub cannot be used: {why}. This is what it said last.");
+    }
+    if *is_suspended {
+        println!("Warning: {}.", kontiki::multicluster::restore::ADVICE);
     }
     let mut table = Table::new(&["NAME", "HEALTHY", "SINCE", "POD CIDRS"]);
     for member in members {

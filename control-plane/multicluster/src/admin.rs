@@ -21,7 +21,7 @@ use crate::{
     names::{self, LEAVING_LABEL, MEMBER, MEMBER_LABEL, NAMESPACE, TOKENS_GROUP, namespace_of},
     profile::SET_NAME,
     request::{self, Request},
-    runtime,
+    restore, runtime,
 };
 
 /// Why a command has failed.
@@ -62,6 +62,8 @@ pub struct Status {
     pub is_leaving: bool,
     /// Why the hub cannot be used. `members` is then what it said last.
     pub hub_failure: Option<String>,
+    /// Whether this is a restored hub that refuses its members until [`resume`].
+    pub is_suspended: bool,
     /// All members.
     pub members: Vec<Cluster>,
 }
@@ -197,6 +199,14 @@ pub async fn remove(client: &Client, name: &str) -> Result<(), Error> {
     Ok(())
 }
 
+/// At a hub that was restored from a backup: lets the members connect again, and returns their names. First [`remove`] those that
+/// were removed after the backup.
+#[boxed]
+pub async fn resume(client: &Client) -> Result<Vec<String>, Error> {
+    require_hub(client).await?;
+    Ok(restore::resume(client).await?)
+}
+
 /// The set as this cluster knows it, and whether the hub answers.
 #[boxed]
 pub async fn status(client: &Client) -> Result<Status, Error> {
@@ -205,7 +215,8 @@ pub async fn status(client: &Client) -> Result<Status, Error> {
     if let Some(access) = hub {
         hub_failure = failure_of(connect(&access)?.get::<ClusterProfile>(NAMESPACE, &name)).await;
     }
-    Ok(Status { name, hub: set, is_leaving, hub_failure, members: members(client).await? })
+    let is_suspended = !restore::suspended(client).await?.is_empty();
+    Ok(Status { name, hub: set, is_leaving, is_suspended, hub_failure, members: members(client).await? })
 }
 
 /// Writes the request, and waits until the hub has refused it or the new credential works.
@@ -304,7 +315,7 @@ async fn failure_of<T>(request: impl Future<Output = Result<T, client::Error>>) 
     match timeout(limits::HUB_TIMEOUT, request).await {
         Ok(Ok(_)) => None,
         Ok(Err(why)) if why.is(api::Reason::Unauthorized) => {
-            Some("it refuses the credential, as it does after `kontiki clusterset remove`".to_owned())
+            Some("it refuses the credential, as it does after `kontiki clusterset remove`, or after a restore until `kontiki clusterset resume`".to_owned())
         }
         Ok(Err(why)) => Some(chain(&why)),
         Err(_) => Some("it does not answer".to_owned()),

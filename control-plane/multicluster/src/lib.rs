@@ -29,6 +29,7 @@ mod part;
 pub mod placement;
 mod profile;
 mod request;
+pub mod restore;
 mod runtime;
 pub mod services;
 

@@ -34,7 +34,10 @@ impl Cluster {
     async fn start(pods: &str) -> Self {
         let listen = "127.0.0.1:0".parse().unwrap();
         let options = Options { listen, cluster_cidr: pods.parse().unwrap(), ..Options::default() };
-        let server = ControlPlane::builder().options(options).in_memory().start().await.unwrap();
+        Self::of(ControlPlane::builder().options(options).in_memory().start().await.unwrap()).await
+    }
+
+    async fn of(server: ControlPlane) -> Self {
         let admin = Administrator::new(server.pki(), server.address()).unwrap();
         until(async || admin.client().get::<ConfigMap>("kube-public", "cluster-info").await.is_ok()).await;
         Self { server, admin }
@@ -276,6 +279,30 @@ async fn the_hub_limits_what_a_member_exports_and_stores() {
     let patch = json!({"metadata": {"managedFields": [entry]}, "status": {"message": "written"}});
     let stored = call(&hostile, "patch", WORKS, "clusterset-b/shop.web/status", patch).await.unwrap();
     assert!(stored["status"]["message"] == "written" && !stored.to_string().contains("ballast"), "{stored}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restored_hub_refuses_its_members_until_it_is_resumed() {
+    let dir = tempfile::tempdir().unwrap();
+    let builder = || ControlPlane::builder().data_dir(dir.path());
+    let hub = Cluster::of(builder().create_cluster().start().await.unwrap()).await;
+    hub.admin.init("a").await.unwrap();
+    let b = Cluster::start("10.202.0.0/16").await;
+    b.join("b", &hub, hub.token().await).await.unwrap();
+    let unused = hub.token().await;
+    hub.server.stop().await.unwrap();
+
+    // The marker that a restore leaves.
+    std::fs::write(dir.path().join("store/restored"), "backup").unwrap();
+    let hub = Cluster::of(builder().start().await.unwrap()).await;
+    let member = hub.connect(&b.credential().await);
+    let works = async |remote: &Remote| call(remote, "list", WORKS, "clusterset-b", Value::Null).await;
+    assert_eq!(works(&member).await.unwrap_err().code, 401);
+    until(async || admin::status(hub.admin.client()).await.is_ok_and(|status| status.is_suspended)).await;
+
+    assert_eq!(admin::resume(hub.admin.client()).await.unwrap(), ["b"]);
+    until(async || works(&member).await.is_ok()).await;
+    assert_eq!(works(&hub.connect(&unused.bearer())).await.unwrap_err().code, 401);
 }
 
 #[cfg(feature = "kube")]

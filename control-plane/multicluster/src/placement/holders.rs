@@ -2,6 +2,9 @@
 //!
 //! The object records them. Only a Work that exists and does not name the object takes a Placement off that record, so a Work that has
 //! vanished orders nothing.
+//!
+//! A Work from a backup holds objects under a new name, `PLACEMENT@REVISION`. So it can take away only the objects that it has named
+//! since the restore, and not those that were placed after the backup.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,6 +17,8 @@ use super::{kinds::Work, limits};
 
 /// The annotation of a placed object with the names of its Placements.
 pub(super) const HOLDERS: &str = "multicluster.kontiki.io/placements";
+/// The annotation of a Work with the revision at which the hub was last restored.
+pub(super) const RESTORED: &str = "multicluster.kontiki.io/restored";
 
 /// What the Works of one namespace ask for.
 #[derive(Default, PartialEq)]
@@ -28,10 +33,13 @@ impl Orders {
     pub(super) fn of(works: &[Arc<Work>]) -> Self {
         let mut orders = Self::default();
         for work in works {
-            let name = work.placement().1;
-            orders.present.insert(name.to_owned());
+            let name = match work.metadata.annotations.as_ref().and_then(|all| all.get(RESTORED)) {
+                Some(revision) => format!("{}@{revision}", work.placement().1),
+                None => work.placement().1.to_owned(),
+            };
+            orders.present.insert(name.clone());
             for one in &work.spec.manifests {
-                orders.naming.entry(one.id()).or_default().insert(name.to_owned());
+                orders.naming.entry(one.id()).or_default().insert(name.clone());
             }
         }
         orders
@@ -40,8 +48,11 @@ impl Orders {
     /// The next value of the annotation, given the present one.
     pub(super) fn holders(&self, id: &str, recorded: &str) -> String {
         let naming = self.naming.get(id).into_iter().flatten().map(String::as_str);
-        let vanished = recorded.split_terminator(',').filter(|name| !self.present.contains(*name));
-        let all: BTreeSet<&str> = naming.chain(vanished).take(limits::HOLDERS_MAX).collect();
+        let is_renamed =
+            |name: &str| naming.clone().any(|new| new.split('@').next() == name.split('@').next());
+        let vanished =
+            recorded.split_terminator(',').filter(|name| !self.present.contains(*name) && !is_renamed(name));
+        let all: BTreeSet<&str> = naming.clone().chain(vanished).take(limits::HOLDERS_MAX).collect();
         Vec::from_iter(all).join(",")
     }
 }
@@ -69,10 +80,18 @@ mod tests {
             ("db,web", "db", "web", "db"),
             ("db,web", "", "web", "db"),
             ("db,web", "", "db web", ""),
+            // After a restore, and after a second one.
+            ("web", "", "web@7", "web"),
+            ("web", "web@7", "", "web@7"),
+            ("web@7", "", "web@7", ""),
+            ("web@7", "", "web@9", "web@7"),
         ];
         let work = |name: &str, manifests: Value| -> Arc<Work> {
-            let work =
-                json!({"metadata": {"name": format!("shop.{name}")}, "spec": {"manifests": manifests}});
+            let metadata = match name.split_once('@') {
+                Some((name, at)) => json!({"name": format!("shop.{name}"), "annotations": {RESTORED: at}}),
+                None => json!({"name": format!("shop.{name}")}),
+            };
+            let work = json!({"metadata": metadata, "spec": {"manifests": manifests}});
             Arc::new(serde_json::from_value(work).unwrap())
         };
         let named = json!([{"resource": "secrets", "object": {"metadata": {"name": "key"}}}]);

@@ -120,6 +120,16 @@ impl Part for Placements {
     }
 }
 
+/// Marks the Works of a member as restored, so that they take away nothing that was placed after the backup.
+pub(crate) async fn mark_restored(client: &Client, member: &str, revision: u64) -> Result<(), client::Error> {
+    let namespace = crate::names::namespace_of(member);
+    let patch = serde_json::json!({"metadata": {"annotations": {holders::RESTORED: revision.to_string()}}});
+    for work in client.list::<kinds::Work>(&namespace, "").await? {
+        client.merge::<kinds::Work>(&namespace, client::refs::name(&work), &patch).await?;
+    }
+    Ok(())
+}
+
 fn on_resources(verbs: &[&str]) -> Rights {
     RESOURCES.iter().fold(Rights::new(), |rights, (group, resources)| rights.allow(verbs, group, resources))
 }

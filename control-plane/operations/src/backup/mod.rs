@@ -19,6 +19,8 @@
 
 mod archive;
 mod choice;
+#[cfg(feature = "multicluster")]
+pub mod clusterset;
 mod create;
 mod error;
 pub mod fence;

@@ -291,6 +291,12 @@ fn bump(revision: i64, made_unix_ms: u64, now_unix_ms: u64) -> i64 {
     if now_unix_ms >= made_unix_ms && by_clock > 0 { by_clock } else { BUMP_DEFAULT }
 }
 
+/// Whether the store was restored from a backup, and [`clean_up`] has not finished yet.
+#[cfg(feature = "multicluster")]
+pub(super) fn is_from_backup(data_dir: &Path) -> bool {
+    fs::read_to_string(data_dir.join("store").join(MARKER)).is_ok_and(|from| from == FROM_BACKUP)
+}
+
 /// At the first start on a restored store, deletes the Leases of the old servers. After a backup, it also deletes the state of an
 /// upgrade, which the machines have long left behind. A failure is logged, and the next start tries again.
 pub async fn clean_up(data_dir: &Path, registry: &Registry) {

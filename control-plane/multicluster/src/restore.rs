@@ -1,0 +1,55 @@
+//! A hub that was restored from a backup (invariant D3).
+//!
+//! The backup has the credentials of members that were removed since, and the hub cannot know which. So a restore suspends them all,
+//! until the administrator has checked the members and calls [`admin::resume`](crate::admin::resume).
+
+use api::bootstrap_token::{NAMESPACE, SECRET_TYPE};
+use client::{Client, Error, refs};
+use k8s_openapi::{ByteString, api::core::v1::Secret};
+use serde_json::{Value, json};
+
+use crate::names::{MEMBER_LABEL, MEMBERS_GROUP, TOKENS_GROUP};
+
+/// What the administrator of a restored hub has to do.
+pub const ADVICE: &str = "this hub was restored from a backup and refuses its members. Run `kontiki clusterset remove` for those \
+                          that were removed after the backup, and then `kontiki clusterset resume`";
+/// The label of a suspended token.
+const SUSPENDED: &str = "multicluster.kontiki.io/suspended";
+/// A bootstrap token authenticates only while this key is `true`.
+const USAGE: &str = "usage-bootstrap-authentication";
+
+/// Disables a restored Secret if it is the credential of a member or a join token, which may have been used since.
+pub fn suspend(secret: &mut Value) {
+    if secret["type"] != SECRET_TYPE {
+        return;
+    }
+    let groups: ByteString =
+        serde_json::from_value(secret["data"]["auth-extra-groups"].clone()).unwrap_or_default();
+    if String::from_utf8_lossy(&groups.0)
+        .split(',')
+        .any(|group| [MEMBERS_GROUP, TOKENS_GROUP].contains(&group))
+    {
+        secret["data"][USAGE] = json!(ByteString(b"false".to_vec()));
+        secret["metadata"]["labels"][SUSPENDED] = json!("true");
+    }
+}
+
+/// The suspended credentials of members. Join tokens are never resumed.
+pub(crate) async fn suspended(client: &Client) -> Result<Vec<Secret>, Error> {
+    client.list(NAMESPACE, &format!("{SUSPENDED},{MEMBER_LABEL}")).await
+}
+
+/// Enables the credentials again, and returns the names of their members.
+pub(crate) async fn resume(client: &Client) -> Result<Vec<String>, Error> {
+    let mut members = Vec::new();
+    for credential in suspended(client).await? {
+        let labels = credential.metadata.labels.as_ref();
+        let member = labels.and_then(|labels| labels.get(MEMBER_LABEL)).cloned().unwrap_or_default();
+        // The revision of the suspension differs for each restore.
+        crate::placement::mark_restored(client, &member, refs::revision(&credential.metadata)).await?;
+        let patch = json!({"metadata": {"labels": {SUSPENDED: null}}, "stringData": {USAGE: "true"}});
+        client.merge_seen(&credential, patch).await?;
+        members.push(member);
+    }
+    Ok(members)
+}

@@ -1,0 +1,26 @@
+//! Keeps the restored hub of a cluster set from readmitting removed members; see [`multicluster::restore`].
+
+use std::path::Path;
+
+use api::{Status, meta};
+use async_recursion::async_recursion as boxed;
+use multicluster::{names, restore};
+use registry::Registry;
+use serde_json::Value;
+
+/// Suspends the members at the first start after a restore from a backup. The server must not serve if this fails.
+#[boxed]
+pub async fn suspend_members(data_dir: &Path, registry: &Registry) -> Result<(), Status> {
+    if !super::restore::is_from_backup(data_dir) {
+        return Ok(());
+    }
+    // Other clusters must start even if their Secrets cannot be decrypted yet.
+    let mut is_hub = false;
+    let mut note = |namespace: &mut Value| is_hub |= names::member_of(meta::name(namespace)).is_some();
+    registry.edit_restored("namespaces", &mut note).await?;
+    if is_hub {
+        registry.edit_restored("secrets", &mut restore::suspend).await?;
+        tracing::warn!("{}", restore::ADVICE);
+    }
+    Ok(())
+}
