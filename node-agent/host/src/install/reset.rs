@@ -34,6 +34,8 @@ pub async fn reset_server(
         return Err(config::Error::OnlyNode.into());
     }
     let (dir, node) = (before.data_dir(Role::Server), agent::last_options(&before.data_dir(Role::Agent))?);
+    // A clone would remove the member of the original.
+    operations::identity::check_server(&dir)?;
     let settings =
         settings(invitation, node.as_ref().map_or_else(|| before.name(), |node| node.name.clone()));
     let config = preview(&settings)?;
