@@ -249,7 +249,7 @@ impl Builder {
         }
         let start = self.decide_start(&options, in_memory)?;
         let pki = self.pki(&options, in_memory, &start)?;
-        let can_rotate = !in_memory && self.host.is_none() && options.etcd_servers.is_empty();
+        let can_rotate = !in_memory && options.etcd_servers.is_empty();
         let ca = can_rotate.then(|| tokio::sync::watch::Sender::new(built_in::cluster_ca(&pki)));
         let rotating_ca = ca.as_ref().map(tokio::sync::watch::Sender::subscribe);
         let mut built_in =

@@ -7,7 +7,7 @@ use std::{
 
 use async_recursion::async_recursion as boxed;
 use client::{Client, grpc::Remote};
-use operations::pki::Pki;
+use operations::{backup, pki::Pki};
 use registry::Caller;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
@@ -24,6 +24,7 @@ pub struct ControlPlane {
     pub(crate) address: SocketAddr,
     pub(crate) store: Option<store::Handle>,
     pub(crate) peer_routes: Option<Routes>,
+    pub(crate) backups: Option<Arc<backup::service::Service>>,
     pub(crate) api: apiserver::Handle,
     /// Cancelled when the default objects exist and the builder's CRDs are established.
     pub(crate) is_bootstrapped: CancellationToken,
@@ -99,6 +100,11 @@ impl ControlPlane {
     /// What the other members of the store call, if the store is in this process.
     pub fn peer_routes(&self) -> Option<Routes> {
         self.peer_routes.clone()
+    }
+
+    /// The service that [`Builder::backups`] has asked for. With [`Builder::host`] it has no schedule, and the caller makes the backups.
+    pub fn backups(&self) -> Option<Arc<backup::service::Service>> {
+        self.backups.clone()
     }
 
     /// Serves until `shutdown`, then stops in order; or returns why the server had to stop.

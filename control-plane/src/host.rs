@@ -4,7 +4,7 @@ use std::{io, net::SocketAddr};
 
 use apiserver::Transport;
 use futures::future::BoxFuture;
-use operations::presence::Connect;
+use operations::{backup::probe::Dialer, presence::Connect};
 use tokio::net::TcpStream;
 
 /// The surroundings of a server that opens no socket and starts no thread; see
@@ -15,6 +15,12 @@ pub struct Host {
     pub store: store::Seams,
     /// Connects to another API server, to learn whether it is alive. `ConnectionRefused` means that it has ended.
     pub connect: Connect,
+}
+
+impl Host {
+    pub(crate) fn dialer(&self) -> Dialer {
+        Dialer::Hosted { connect: self.connect, dial: self.store.raft.dial }
+    }
 }
 
 /// The [`Connect`] of this machine's network.

@@ -71,17 +71,20 @@ pub(crate) async fn start(mut plan: Plan) -> Result<ControlPlane, Error> {
         let remote = storage::connect(&plan)?;
         (Arc::new(remote.clone()), None, Some(remote))
     };
-    let on_disk = store.clone().filter(|_| !plan.in_memory && plan.host.is_none());
+    let on_disk = store.clone().filter(|_| !plan.in_memory);
     let mut backups = None;
     if let Some(store) = &on_disk {
-        Box::pin(backup::fence::check(&this, store)).await?;
-        let watching = backup::fence::watch(this.clone(), store.clone(), stop.clone());
+        let dialer = plan.host.as_ref().map(Host::dialer);
+        Box::pin(backup::fence::check(&this, store, dialer.clone())).await?;
+        let watching = backup::fence::watch(this.clone(), store.clone(), dialer, stop.clone());
         tasks.spawn("the check for a restored cluster", watching.map_err(Error::from).boxed());
         if let Some(options) = plan.backups.take() {
             let (options, all) =
                 (plan.options.backups(options), serde_json::to_value(&plan.options).unwrap_or_default());
             let service = backup::service::Service::new(options, &this, all, store.clone(), stop.clone());
-            tasks.spawn("the backups", service.clone().run().map(Ok).boxed());
+            if plan.host.is_none() {
+                tasks.spawn("the backups", service.clone().run().map(Ok).boxed());
+            }
             backups = Some(service);
         }
     }
@@ -115,7 +118,7 @@ pub(crate) async fn start(mut plan: Plan) -> Result<ControlPlane, Error> {
         None => apiserver::Server::bind(api_options, registry.clone()).await?,
     };
     let (address, api) = (server.local_addr(), server.handle());
-    if let Some(backups) = backups {
+    if let Some(backups) = backups.clone() {
         api.add_report(backups);
     }
     api.add_report(Arc::new(crate::metrics::Report(etcd_api.as_ref().map(|(_, routes)| routes.clone()))));
@@ -243,7 +246,17 @@ pub(crate) async fn start(mut plan: Plan) -> Result<ControlPlane, Error> {
     };
     tasks.spawn("bootstrap", bootstrapping.boxed());
     info!(server = options.name, %address, "server started");
-    Ok(ControlPlane { name: options.name, pki, address, store, peer_routes, api, is_bootstrapped, tasks })
+    Ok(ControlPlane {
+        name: options.name,
+        pki,
+        address,
+        store,
+        peer_routes,
+        backups,
+        api,
+        is_bootstrapped,
+        tasks,
+    })
 }
 
 /// Creates the default objects, and then installs the CRDs.

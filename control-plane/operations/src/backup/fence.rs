@@ -14,7 +14,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use super::probe::{ask_all, running, tls};
+use super::probe::{Dialer, ask_all, running, tls};
 use crate::{ServerOptions, certificates::CertificateRole, files::write_private, pki::Pki};
 
 /// In the data directory. It has the peer URL of the member that has replaced this cluster.
@@ -46,16 +46,21 @@ pub fn check_marker(data_dir: &Path) -> Result<(), Superseded> {
 pub async fn watch(
     options: ServerOptions,
     store: store::Handle,
+    dialer: Option<Dialer>,
     stop: CancellationToken,
 ) -> Result<(), Superseded> {
     while stop.run_until_cancelled(sleep(INTERVAL)).await.is_some() {
-        stop.run_until_cancelled(Box::pin(check(&options, &store))).await.transpose()?;
+        stop.run_until_cancelled(Box::pin(check(&options, &store, dialer.clone()))).await.transpose()?;
     }
     Ok(())
 }
 
-/// Asks the other members once.
-pub async fn check(options: &ServerOptions, store: &store::Handle) -> Result<(), Superseded> {
+/// Asks the other members once. Without a `dialer`, it uses TLS with the server's certificate.
+pub async fn check(
+    options: &ServerOptions,
+    store: &store::Handle,
+    dialer: Option<Dialer>,
+) -> Result<(), Superseded> {
     let members = store.raft().status().members;
     let others = members.iter().filter(|(id, _)| **id != store.member_id());
     let urls: Vec<String> = others.map(|(_, (member, _))| member.peer_url.clone()).collect();
@@ -67,7 +72,8 @@ pub async fn check(options: &ServerOptions, store: &store::Handle) -> Result<(),
     let (Ok(ca), Ok((certificate, key))) = (ca, CertificateRole::Members.files(options).read()) else {
         return Ok(());
     };
-    let answers = ask_all(&urls, &tls(&ca, &certificate, &key), false, ANSWER_TIMEOUT).await;
+    let dialer = dialer.unwrap_or_else(|| tls(&ca, &certificate, &key));
+    let answers = ask_all(&urls, &dialer, false, ANSWER_TIMEOUT).await;
     let (cluster_id, revision) = (store.cluster_id(), store.revision().0);
     let Some((by, _)) = running(&answers).find(|(_, theirs)| supersedes(theirs, cluster_id, revision)) else {
         return Ok(());

@@ -12,12 +12,40 @@ use proto::etcd::etcdserverpb::{MemberListRequest, ResponseHeader, cluster_clien
 use tokio::{net::TcpStream, time::timeout};
 use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
 
-use crate::pki::{self, Pki};
+use crate::{
+    pki::{self, Pki},
+    presence::Connect,
+};
 
 /// How long a member has to answer. Linux needs three seconds to report an absent neighbor.
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Attempts at a silent address. The neighbor cache hides the loss of a machine for up to 53 seconds.
 const SILENT_ATTEMPTS: usize = 11;
+
+/// How members are reached.
+#[derive(Clone)]
+pub enum Dialer {
+    /// Over this machine's network, with a certificate of the store CA.
+    Tls(Box<ClientTlsConfig>),
+    /// Over the network of a simulation.
+    Hosted {
+        /// Opens a connection.
+        connect: Connect,
+        /// Opens a gRPC channel.
+        dial: store::raft::Dial,
+    },
+}
+
+impl Dialer {
+    async fn connect(&self, address: &str) -> io::Result<()> {
+        match self {
+            Self::Tls(_) => TcpStream::connect(address).await.map(drop),
+            Self::Hosted { connect, .. } => {
+                connect(address.parse().map_err(io::Error::other)?).await.map(drop)
+            }
+        }
+    }
+}
 
 /// The result of probing a peer URL.
 #[derive(Debug)]
@@ -56,13 +84,12 @@ pub async fn is_rejected(pki_dir: &Path, urls: &[String]) -> Result<bool, pki::E
     Ok(is_rejected && running(&outcomes).next().is_none())
 }
 
-pub(super) fn tls(ca: &str, certificate: &str, key: &str) -> ClientTlsConfig {
-    ClientTlsConfig::new()
-        .ca_certificate(Certificate::from_pem(ca))
-        .identity(Identity::from_pem(certificate, key))
+pub(super) fn tls(ca: &str, certificate: &str, key: &str) -> Dialer {
+    let tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(ca));
+    Dialer::Tls(Box::new(tls.identity(Identity::from_pem(certificate, key))))
 }
 
-pub(super) fn tls_of(pki: &Pki) -> Result<ClientTlsConfig, pki::Error> {
+pub(super) fn tls_of(pki: &Pki) -> Result<Dialer, pki::Error> {
     let own = pki.store_member("probe", &[])?;
     Ok(tls(pki.store_ca(), &own.certificate, &own.key))
 }
@@ -76,14 +103,10 @@ pub(super) fn running(outcomes: &[(String, Outcome)]) -> impl Iterator<Item = (&
 }
 
 /// Probes all members. With `is_patient`, repeats that while an address is silent.
-pub(super) async fn survey(
-    urls: &[String],
-    tls: &ClientTlsConfig,
-    is_patient: bool,
-) -> Vec<(String, Outcome)> {
+pub(super) async fn survey(urls: &[String], dialer: &Dialer, is_patient: bool) -> Vec<(String, Outcome)> {
     let mut retries = 1..SILENT_ATTEMPTS;
     loop {
-        let outcomes = ask_all(urls, tls, false, ANSWER_TIMEOUT).await;
+        let outcomes = ask_all(urls, dialer, false, ANSWER_TIMEOUT).await;
         let is_silent =
             outcomes.iter().any(|(_, outcome)| matches!(outcome, Outcome::Unknown(Doubt::Silent)));
         if !is_patient || !is_silent || retries.next().is_none() {
@@ -95,22 +118,22 @@ pub(super) async fn survey(
 /// Probes all members once. With `needs_quorum`, only those that have a majority answer.
 pub(super) async fn ask_all(
     urls: &[String],
-    tls: &ClientTlsConfig,
+    dialer: &Dialer,
     needs_quorum: bool,
     limit: Duration,
 ) -> Vec<(String, Outcome)> {
     let mut asked = Vec::new();
     for url in urls {
-        asked.push(Box::pin(ask(url, tls, needs_quorum, limit)));
+        asked.push(Box::pin(ask(url, dialer, needs_quorum, limit)));
     }
     let outcomes = join_all(asked).await;
     urls.iter().cloned().zip(outcomes).collect()
 }
 
-async fn ask(url: &str, tls: &ClientTlsConfig, linearizable: bool, limit: Duration) -> Outcome {
+async fn ask(url: &str, dialer: &Dialer, linearizable: bool, limit: Duration) -> Outcome {
     let address = url.split_once("://").map_or(url, |(_, address)| address).trim_end_matches('/');
-    match timeout(limit, TcpStream::connect(address)).await {
-        Ok(Ok(_)) => {}
+    match timeout(limit, dialer.connect(address)).await {
+        Ok(Ok(())) => {}
         Ok(Err(why))
             if matches!(why.kind(), io::ErrorKind::ConnectionRefused | io::ErrorKind::HostUnreachable) =>
         {
@@ -119,17 +142,20 @@ async fn ask(url: &str, tls: &ClientTlsConfig, linearizable: bool, limit: Durati
         Ok(Err(why)) => return Outcome::Unknown(Doubt::Network(why)),
         Err(_elapsed) => return Outcome::Unknown(Doubt::Silent),
     }
-    match timeout(limit, header(url, tls, linearizable)).await {
+    match timeout(limit, header(url, dialer, linearizable)).await {
         Ok(answer) => answer.map_or_else(Outcome::Unknown, Outcome::Running),
         Err(_elapsed) => Outcome::Unknown(Doubt::Stalled),
     }
 }
 
-async fn header(url: &str, tls: &ClientTlsConfig, linearizable: bool) -> Result<ResponseHeader, Doubt> {
-    let endpoint =
-        Endpoint::from_shared(url.to_owned()).and_then(|endpoint| endpoint.tls_config(tls.clone()));
-    let endpoint = endpoint.map_err(rejected)?;
-    let channel = endpoint.connect().await.map_err(rejected)?;
+async fn header(url: &str, dialer: &Dialer, linearizable: bool) -> Result<ResponseHeader, Doubt> {
+    let endpoint = Endpoint::from_shared(url.to_owned()).map_err(rejected)?;
+    let channel = match dialer {
+        Dialer::Tls(tls) => {
+            endpoint.tls_config((**tls).clone()).map_err(rejected)?.connect().await.map_err(rejected)?
+        }
+        Dialer::Hosted { dial, .. } => dial(endpoint),
+    };
     let answer = ClusterClient::new(channel).member_list(MemberListRequest { linearizable }).await;
     Ok(answer.map_err(rejected)?.into_inner().header.unwrap_or_default())
 }

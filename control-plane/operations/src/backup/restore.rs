@@ -31,12 +31,11 @@ use store::{
     },
     clock::now_unix_ms,
 };
-use tonic::transport::ClientTlsConfig;
 use tracing::warn;
 
 use super::{
     Error, Key, Location, Manifest, Source, archive, fence,
-    probe::{self, Outcome},
+    probe::{self, Dialer, Outcome},
 };
 use crate::{
     files::{failed, make_dir, write_private},
@@ -101,7 +100,13 @@ impl Archive {
             authority.issue_server("member:restore", &[], &["localhost".to_owned()], &[])
         });
         let own = own.map_err(crate::pki::Error::from)?;
-        check_all_off(&self.manifest.peer_urls, &probe::tls(&ca, &own.certificate, &own.key), force).await?;
+        self.check_old_servers_with(&probe::tls(&ca, &own.certificate, &own.key), force).await
+    }
+
+    /// Like [`check_old_servers`](Self::check_old_servers), over another network.
+    #[boxed(?Send)]
+    pub async fn check_old_servers_with(&mut self, dialer: &Dialer, force: bool) -> Result<(), Error> {
+        check_all_off(&self.manifest.peer_urls, dialer, force).await?;
         self.are_servers_off = true;
         Ok(())
     }
@@ -216,8 +221,8 @@ pub fn check_quorum_is_lost(data_dir: &Path, force: bool) -> Result<(), Error> {
 }
 
 /// Refuses unless all members are off. A restored server would supersede them, although their data is newer.
-async fn check_all_off(urls: &[String], tls: &ClientTlsConfig, force: bool) -> Result<(), Error> {
-    let outcomes = Box::pin(probe::survey(urls, tls, !force)).await;
+async fn check_all_off(urls: &[String], dialer: &Dialer, force: bool) -> Result<(), Error> {
+    let outcomes = Box::pin(probe::survey(urls, dialer, !force)).await;
     if let Some((url, _)) = probe::running(&outcomes).next() {
         return Err(Error::StillRunning(url.clone()));
     }

@@ -129,7 +129,12 @@ impl Service {
             return Err(Error::NoQuorum);
         }
         let service = self.clone();
-        tokio::task::spawn_blocking(move || service.job.run()).await?
+        tokio::task::spawn_blocking(move || service.write_archive()).await?
+    }
+
+    /// Writes and verifies one archive, and prunes old ones. The caller ensures that the member is current. Blocks.
+    pub fn write_archive(&self) -> Result<Made, Error> {
+        self.job.run()
     }
 }
 
