@@ -79,12 +79,15 @@ impl Machine {
         let options = &self.0.options;
         let mut labels = options.labels.clone();
         labels.insert(SIMULATED.to_owned(), "true".to_owned());
+        let disk = options.disk.as_ref();
         node_agent::Options {
             node_name: options.name.clone(),
             node_ip: options.address,
             labels,
             register_with_taints: options.taints.clone(),
-            root_dir: ROOT_DIR.into(),
+            root_dir: disk.map_or_else(|| ROOT_DIR.into(), |disk| disk.root_dir.clone()),
+            local_volume_trash_seconds: disk
+                .map_or(node_agent::limits::TRASH_SECONDS, |disk| disk.trash_seconds),
             pods_max: options.pods_max,
             relist_interval: limits::RELIST,
             ..node_agent::Options::default()

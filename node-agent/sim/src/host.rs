@@ -14,7 +14,7 @@ use node_agent::{
     Options,
     cri::v1,
     gc::log_links::Link,
-    host::{Claims, Host},
+    host::{Claims, Host, Local},
     manifest::ManifestDirectory,
     pod::{ConfigError, allocation::Record, hook, observed, start::Start},
     probe::{
@@ -55,7 +55,10 @@ impl Host for Machine {
         None
     }
 
-    async fn pods_with_files(&self, _: &Options) -> Vec<String> {
+    async fn pods_with_files(&self, options: &Options) -> Vec<String> {
+        if self.has_disk() {
+            return Local.pods_with_files(options).await;
+        }
         self.with(|state, _| state.files.keys().cloned().collect())
     }
 
@@ -72,7 +75,10 @@ impl Host for Machine {
         Ok(())
     }
 
-    async fn claims(&self, _: &Shared, pod: &Arc<Pod>, _: &CancellationToken) -> Claims {
+    async fn claims(&self, shared: &Shared, pod: &Arc<Pod>, cancel: &CancellationToken) -> Claims {
+        if self.has_disk() {
+            return Local.claims(shared, pod, cancel).await;
+        }
         let volumes = spec::of(pod).volumes.iter().flatten();
         let claims =
             volumes.filter(|volume| volume.csi.is_some() || client::volumes::claim_of(pod, volume).is_some());
@@ -81,32 +87,32 @@ impl Host for Machine {
 
     async fn set_up_volumes(
         &self,
-        _: &Shared,
+        shared: &Shared,
         pod: &Arc<Pod>,
-        _: Vec<(Volume, Work)>,
+        works: Vec<(Volume, Work)>,
     ) -> Result<(), Failure> {
         // The start of a container reports an annotation that cannot be read.
         let ready_after = annotations::ready_after(pod).unwrap_or(None);
         self.with(|state, _| {
             state.files.entry(spec::uid(pod).to_owned()).or_default().ready_after = ready_after
         });
-        Ok(())
+        if self.has_disk() { Local.set_up_volumes(shared, pod, works).await } else { Ok(()) }
     }
 
     async fn volumes_over_limit(&self, _: &Shared, _: &str) -> Vec<String> {
         Vec::new()
     }
 
-    async fn take_volumes_away(&self, _: &Arc<Shared>, _: &str) -> Result<(), volume::Error> {
-        Ok(())
+    async fn take_volumes_away(&self, shared: &Arc<Shared>, uid: &str) -> Result<(), volume::Error> {
+        if self.has_disk() { Local.take_volumes_away(shared, uid).await } else { Ok(()) }
     }
 
     async fn volumes_in_use(&self, _: &Shared) -> Option<Vec<String>> {
         Some(Vec::new())
     }
 
-    fn local_volumes(&self, _: &Options) -> Option<volume::local::Directory> {
-        None
+    fn local_volumes(&self, options: &Options) -> Option<volume::local::Directory> {
+        Local.local_volumes(options).filter(|_| self.has_disk())
     }
 
     fn user_namespace(&self, _: &Options, _: &Pod) -> io::Result<Option<v1::UserNamespace>> {
@@ -147,6 +153,9 @@ impl Host for Machine {
         // The directory of a pod is named by its UID.
         for name in dirs.iter().filter_map(|dir| dir.file_name()?.to_str()) {
             self.with(|state, _| state.files.remove(name));
+        }
+        if self.has_disk() {
+            Local.remove_dirs(dirs).await;
         }
     }
 

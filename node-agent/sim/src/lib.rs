@@ -24,7 +24,7 @@
 //!
 //! No packet is sent, so there is no service proxy, DNS, ingress or network policy; see [`Watches`] for their load on the API.
 //! There are no logs, `exec`, metrics, static pods, evictions, or plugins for storage and devices. Every image can be pulled at
-//! once, and every claim can be mounted.
+//! once, and every claim can be mounted unless the machine has a [`Disk`].
 
 mod agent;
 pub mod annotations;
@@ -38,6 +38,6 @@ mod tests;
 
 pub use agent::Watches;
 pub use client::nodes::SIMULATED;
-pub use machine::{Machine, Options};
+pub use machine::{Disk, Machine, Options};
 pub use node_agent::{self, Error, sys::Clock};
 pub use state::{Event, EventKind, PodRef};

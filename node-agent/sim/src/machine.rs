@@ -1,6 +1,6 @@
 //! A machine in memory, and what can be done to it from outside.
 
-use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
+use std::{collections::BTreeMap, net::IpAddr, path::PathBuf, sync::Arc};
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Taint;
@@ -29,6 +29,17 @@ pub struct Options {
     pub pods_max: u32,
     /// The wall clock. Default: the system's; with paused time take [`Clock::tokio`].
     pub clock: Clock,
+    /// Where volumes have real files. Default: nowhere.
+    pub disk: Option<Disk>,
+}
+
+/// A directory in which the agent sets up volumes as on a real node, except that it mounts nothing.
+#[derive(Clone, Debug)]
+pub struct Disk {
+    /// The agent's root directory.
+    pub root_dir: PathBuf,
+    /// How long a deleted local volume stays in the trash.
+    pub trash_seconds: u64,
 }
 
 impl Options {
@@ -43,6 +54,7 @@ impl Options {
             memory_bytes: 128 << 30,
             pods_max: node_agent::limits::PODS_MAX,
             clock: Clock::System,
+            disk: None,
         }
     }
 }
@@ -122,6 +134,10 @@ impl Machine {
                 .map(|(_, sandbox)| sandbox.pod.clone())
                 .collect()
         })
+    }
+
+    pub(crate) fn has_disk(&self) -> bool {
+        self.0.options.disk.is_some()
     }
 
     /// Works on the state as it is by now, then tells who has to know what has happened.

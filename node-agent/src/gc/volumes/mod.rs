@@ -34,9 +34,11 @@ pub async fn run(shared: Arc<Shared>, shutdown: CancellationToken) {
         node: shared.options.node_name.clone(),
         directory: shared.host.local_volumes(&shared.options),
     };
+    let period = Duration::from_secs(shared.options.local_volume_trash_seconds);
+    let step = Duration::from_secs(period.as_secs().div_ceil(4).max(1)).min(limits::TRASH_STEP_MAX);
     let orders = async {
         loop {
-            tokio::time::sleep(limits::VOLUME_GC).await;
+            tokio::time::sleep(limits::VOLUME_GC.min(step)).await;
             if shared.own_node.find("", &collector.node).is_some_and(|node| !orders_of(&node).is_empty())
                 && let Err(error) = Box::pin(collector.execute_orders()).await
             {
@@ -44,8 +46,6 @@ pub async fn run(shared: Arc<Shared>, shutdown: CancellationToken) {
             }
         }
     };
-    let period = Duration::from_secs(shared.options.local_volume_trash_seconds);
-    let step = Duration::from_secs(period.as_secs().div_ceil(4).max(1)).min(limits::TRASH_STEP_MAX);
     let trash = async {
         loop {
             tokio::time::sleep(step).await;
