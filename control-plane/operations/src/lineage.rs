@@ -18,7 +18,10 @@ use std::{
 };
 
 use async_recursion::async_recursion as boxed;
-use client::error::chain;
+use client::{
+    error::chain,
+    recovery_bugs::{self, Bug},
+};
 use registry::encryption::Encryption;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -122,6 +125,10 @@ pub fn is_unused(data_dir: &Path, pki_dir: Option<&Path>) -> bool {
 pub fn decide(data_dir: &Path, has_peers: bool) -> Result<Start, Error> {
     let has = |name: &str| data_dir.join("store").join(name).exists();
     let has_store = has("member.json") && (has("raft") || has("state"));
+    if !has_store && recovery_bugs::is_on(Bug::R1) {
+        forget(data_dir)?;
+        return Ok(Start::Found);
+    }
     plan(read(data_dir)?, has_store, has_peers).ok_or_else(|| match has_traces(data_dir) {
         true => Error::StoreLost(data_dir.to_owned()),
         false => Error::NoCluster(data_dir.to_owned()),

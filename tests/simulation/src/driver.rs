@@ -69,6 +69,8 @@ impl From<Finding> for Failure {
     }
 }
 
+impl std::error::Error for Failure {}
+
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}", self.check, self.detail)
@@ -101,19 +103,24 @@ pub struct Arguments {
     worker: bool,
 }
 
+/// Runs seeds of one batch, and prints each [`Report`] as a line of JSON.
+pub type Work<'a, B> = &'a (dyn Fn(Range<u64>, Option<B>) -> anyhow::Result<()> + Sync);
+
 /// A simulation whose known bugs are of type `B`.
-pub struct Simulation<B: 'static> {
+pub struct Simulation<'a, B: 'static> {
     /// The command that runs it, for the hint on how to replay a seed.
     pub command: &'static str,
+    /// Further flags, which workers and replays need too.
+    pub flags: &'a [String],
     /// All known bugs.
     pub bugs: &'static [B],
     /// How many consecutive seeds share a worker process.
     pub batch_seeds: u64,
-    /// Runs seeds of one batch, and prints each [`Report`] as a line of JSON.
-    pub work: fn(Range<u64>, Option<B>) -> anyhow::Result<()>,
+    /// What a worker process does.
+    pub work: Work<'a, B>,
 }
 
-impl<B: Copy + Debug + Sync> Simulation<B> {
+impl<B: Copy + Debug + Sync> Simulation<'_, B> {
     /// Does what the arguments ask for. `replay` runs one seed in this process and prints what happens.
     pub fn run(
         &self,
@@ -141,10 +148,11 @@ impl<B: Copy + Debug + Sync> Simulation<B> {
 
     fn all(&self, seeds: Range<u64>, jobs: usize) -> anyhow::Result<()> {
         let (mut failed, mut coverage, count) = (Vec::new(), Coverage::default(), seeds.end - seeds.start);
+        let command = [&[self.command.to_owned()][..], self.flags].concat().join(" ");
         self.each(seeds, None, jobs, |report| {
             coverage.merge(&report.coverage);
             if let Some(failure) = report.failure {
-                println!("seed {0}: {failure}\n  {1} --seed {0} --loud", report.seed, self.command);
+                println!("seed {0}: {failure}\n  {command} --seed {0} --loud", report.seed);
                 failed.push(report.seed);
             }
             true
@@ -206,7 +214,7 @@ impl<B: Copy + Debug + Sync> Simulation<B> {
         };
         let work = || -> anyhow::Result<()> {
             while let Some(batch) = next() {
-                let goes_on = in_worker(batch, bug, |report| (take.lock())(report))?;
+                let goes_on = in_worker(batch, bug, self.flags, |report| (take.lock())(report))?;
                 is_done.fetch_or(!goes_on, Ordering::Relaxed);
             }
             Ok(())
@@ -224,6 +232,7 @@ impl<B: Copy + Debug + Sync> Simulation<B> {
 fn in_worker(
     seeds: Range<u64>,
     bug: Option<impl Debug>,
+    flags: &[String],
     mut take: impl FnMut(Report) -> bool,
 ) -> anyhow::Result<bool> {
     let mut command = Command::new(std::env::current_exe().context("finding this program")?);
@@ -232,7 +241,7 @@ fn in_worker(
         &format!("--seed={}", seeds.start),
         &format!("--seeds={}", seeds.end - seeds.start),
     ]);
-    command.args(bug.map(|bug| format!("--bug={bug:?}")));
+    command.args(flags).args(bug.map(|bug| format!("--bug={bug:?}")));
     let mut worker = command.stdout(Stdio::piped()).spawn().context("starting a worker")?;
     let lines = BufReader::new(worker.stdout.take().context("the output of a worker")?).lines();
     let mut goes_on = true;

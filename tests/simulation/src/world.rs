@@ -26,6 +26,7 @@ struct Host {
     process: Option<Process>,
     starts: u64,
     is_paused: bool,
+    idle_ms: u64,
     ahead_ms: i64,
     memory_bytes: i64,
 }
@@ -40,7 +41,7 @@ impl World {
     /// Adds a host on which nothing runs.
     pub fn add(&mut self, address: IpAddr) -> HostId {
         self.network.add(address);
-        self.hosts.push(Host::default());
+        self.hosts.push(Host { idle_ms: IDLE_MS, ..Host::default() });
         HostId(self.hosts.len() - 1)
     }
 
@@ -97,6 +98,11 @@ impl World {
         self.hosts[id.0].ahead_ms += by_ms;
     }
 
+    /// Overrides [`IDLE_MS`] for a host. A longer time makes it cheaper, and delays what its timers send.
+    pub fn set_idle_ms(&mut self, id: HostId, idle_ms: u64) {
+        self.hosts[id.0].idle_ms = idle_ms;
+    }
+
     /// Whether a host has a process that is not paused.
     pub fn is_running(&self, id: HostId) -> bool {
         self.hosts[id.0].process.is_some() && !self.hosts[id.0].is_paused
@@ -128,7 +134,8 @@ impl World {
         self.network.advance(self.now_ms, &mut self.has_input);
         for id in (0..self.hosts.len()).map(HostId) {
             let host = &self.hosts[id.0];
-            let is_due = host.process.as_ref().is_some_and(|process| process.ran_ms + IDLE_MS <= self.now_ms);
+            let is_due =
+                host.process.as_ref().is_some_and(|process| process.ran_ms + host.idle_ms <= self.now_ms);
             if self.has_input[id.0] || is_due && !host.is_paused {
                 running(id);
                 self.on(id, |host, now_ms, network| match &mut host.process {

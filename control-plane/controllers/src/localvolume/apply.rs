@@ -4,6 +4,7 @@ use client::{
     Error, clock,
     driver::After,
     local_volumes::{self, REMOVED},
+    recovery_bugs::{self, Bug},
     refs,
     typed::Deletion,
     volumes::{self, SELECTED_NODE, annotation},
@@ -64,7 +65,7 @@ impl Controller {
             Retire::Nothing => return Ok(After::Change),
             Retire::Adopt => {
                 // A node that is down still has the order from the earlier deletion.
-                if let Some(node) = node {
+                if let Some(node) = node.filter(|_| !recovery_bugs::is_on(Bug::R3)) {
                     if_found(
                         local_volumes::annotate(&self.client, refs::name(&*node), REMOVED, name, None).await,
                     )?;

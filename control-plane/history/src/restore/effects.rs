@@ -3,6 +3,7 @@
 use std::collections::{HashMap, HashSet};
 
 use api::meta;
+use client::recovery_bugs::{self, Bug};
 use serde_json::Value;
 
 use super::{
@@ -29,6 +30,9 @@ pub fn needs_present(task: &Task<'_>) -> bool {
 
 /// `present` has the current objects that the tasks can affect: StatefulSets in full, and the outlines of the others.
 pub fn review<'a>(mut tasks: Vec<Task<'a>>, items: &Items, present: &'a Items) -> Vec<Task<'a>> {
+    if recovery_bugs::is_on(Bug::R4) {
+        return tasks;
+    }
     let mut collector = Collector::new(present);
     let pruned: HashSet<&Key> =
         tasks.iter().filter(|task| task.verb == Verb::Delete).map(|task| task.key).collect();

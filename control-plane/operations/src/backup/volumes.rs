@@ -7,7 +7,10 @@
 use std::{collections::BTreeSet, fs, path::Path, time::Duration};
 
 use api::{Status, meta};
-use client::local_volumes::REMOVED;
+use client::{
+    local_volumes::REMOVED,
+    recovery_bugs::{self, Bug},
+};
 use registry::Registry;
 use serde_json::Value;
 use tracing::warn;
@@ -45,6 +48,9 @@ async fn edit_objects(registry: &Registry, generation: &str) -> Result<(), Statu
         }
     };
     registry.edit_restored("namespaces", &mut note_namespace).await?;
+    if recovery_bugs::is_on(Bug::R2) {
+        return Ok(());
+    }
     let mut note_claim = |claim: &mut Value| {
         if !meta::is_terminating(claim) && !ending.contains(meta::namespace(claim)) {
             claims.insert(meta::uid(claim).to_owned());

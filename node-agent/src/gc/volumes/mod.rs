@@ -13,6 +13,7 @@ use client::{
     Client,
     error::chain,
     local_volumes::{self, GROWN, MISSING, REMOVED},
+    recovery_bugs::{self, Bug},
     refs,
 };
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
@@ -173,6 +174,7 @@ impl Collector {
     /// A read without a resource version is linearizable.
     async fn presence(&self, name: &str) -> Result<Presence, Error> {
         Ok(match self.client.find::<PersistentVolume>("", name).await? {
+            Some(_) if recovery_bugs::is_on(Bug::R3) => Presence::Absent,
             Some(volume) if refs::is_terminating(&volume) => Presence::Terminating,
             Some(_) => Presence::Present,
             None => Presence::Absent,

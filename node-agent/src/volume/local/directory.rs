@@ -19,6 +19,7 @@ use std::{
 
 use client::{
     local_volumes::{CREATED_ON, PROVISIONER},
+    recovery_bugs::{self, Bug},
     refs,
     volumes::{PROVISIONED_BY, annotation},
 };
@@ -79,7 +80,8 @@ struct Record {
 impl Record {
     fn is_of(&self, cluster: &str, claim_uid: &str) -> bool {
         let uid = self.spec.claim_ref.as_ref().and_then(|claim| claim.uid.as_deref());
-        self.cluster == cluster && uid == Some(claim_uid)
+        self.cluster == cluster
+            && (uid == Some(claim_uid) || [Bug::R2, Bug::R3].into_iter().any(recovery_bugs::is_on))
     }
 }
 

@@ -12,7 +12,8 @@ use simulation_tests::store::run::{Manner, run};
 use simulation_tests::store::{BUGS, plan::plan};
 
 fn main() -> anyhow::Result<()> {
-    let simulation = Simulation { command: "cargo xtask simulate", bugs: BUGS, batch_seeds: 1, work };
+    let simulation =
+        Simulation { command: "cargo xtask simulate", flags: &[], bugs: BUGS, batch_seeds: 1, work: &work };
     simulation.run(Arguments::parse(), |seed, bug| {
         if std::env::var_os("RUST_LOG").is_some() {
             let filter = tracing_subscriber::EnvFilter::from_default_env();

@@ -6,10 +6,10 @@ use simulation_tests::Report;
 
 /// One test for each known bug. A search begins at a seed that is known to find its bug, and tries up to `$seeds` if the code has changed.
 macro_rules! bugs {
-    ($all:expr, $seeds:literal; $($name:ident: $bug:ident from $seed:literal,)*) => {
+    ($all:expr, $seeds:literal; $($name:ident: $bug:ident from $seed:literal $(with $flags:literal)?,)*) => {
         $(#[test]
         fn $name() {
-            print!("{}", crate::simulate(super::BINARY, concat!("--bug ", stringify!($bug), " --seeds ", $seeds, " --seed ", $seed)));
+            print!("{}", crate::simulate(super::BINARY, concat!("--bug ", stringify!($bug), " --seeds ", $seeds, " --seed ", $seed $(, " ", $flags)?)));
         })*
 
         #[test]
@@ -21,6 +21,7 @@ macro_rules! bugs {
 }
 
 mod cluster;
+mod recovery;
 mod simulator;
 mod store;
 

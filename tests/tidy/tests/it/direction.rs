@@ -39,7 +39,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
         ],
     ),
     ("multicluster", &["api", "client"]),
-    ("history", &["api", "registry", "apiserver"]),
+    ("history", &["api", "client", "registry", "apiserver"]),
     ("monitoring", &["proto", "api", "client", "registry", "apiserver"]),
     ("console", &["api", "registry", "apiserver", "monitoring", "store-client"]),
     ("pod-logs", &["api", "client", "proto"]),

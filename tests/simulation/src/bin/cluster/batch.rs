@@ -1,29 +1,41 @@
 //! Runs seeds in batches. A worker process boots a cluster from the number of its batch and forks for each seed, so a seed means the same
 //! whatever was run before it.
 
+use std::fs;
 use std::io::Write;
 use std::ops::Range;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::{anyhow, ensure};
-use api::known_bugs::{self, Bug};
+use kontiki::operations::files::free_bytes;
 use nix::sys::wait::{WaitStatus, waitpid};
 use nix::unistd::{ForkResult, alarm};
 use simulation_tests::{Failure, Report};
 
 use crate::cluster::Cluster;
-use crate::limits::{BATCH_SEEDS, HANG_S, STACK_BYTES};
+use crate::limits::{BATCH_SEEDS, FREE_BYTES_MIN, HANG_S, STACK_BYTES};
+use crate::recovery::{self, Recovery};
+use crate::tree::Tree;
 use crate::{log, run, system};
 
+/// A cluster from which the seeds of a batch start.
+pub trait Booted {
+    fn cluster(&mut self) -> &mut Cluster;
+    /// Runs a seed, from which all randomness has been seeded.
+    fn play_seed(&mut self, seed: u64) -> Result<(), Failure>;
+}
+
+type Boot = Result<Box<dyn Booted>, Failure>;
+
 /// What a worker does.
-pub fn work(seeds: Range<u64>, bug: Option<Bug>) -> anyhow::Result<()> {
+pub fn work(seeds: Range<u64>, recovery: Option<&recovery::Options>) -> anyhow::Result<()> {
     let (first, last) = (seeds.start / BATCH_SEEDS, seeds.end.saturating_sub(1) / BATCH_SEEDS);
     ensure!(first == last, "the seeds {seeds:?} are not of one batch");
-    booted(first, bug, false, move |mut cluster, directory| {
-        let files = read_tree(directory)?;
+    booted(first, recovery, false, move |mut cluster, directory| {
+        let files = Tree::read(directory)?;
         // New files are free of the locks that this process holds on the old ones.
         for seed in seeds {
-            restore_tree(directory, &files)?;
+            files.write(directory)?;
             let (mut reader, mut writer) = std::io::pipe()?;
             let ForkResult::Parent { child } = system::fork()? else {
                 alarm::set(HANG_S);
@@ -50,19 +62,19 @@ pub fn work(seeds: Range<u64>, bug: Option<Bug>) -> anyhow::Result<()> {
 }
 
 /// Runs one seed in this process, and prints what happens.
-pub fn aloud(seed: u64, bug: Option<Bug>, history: bool) -> anyhow::Result<Report> {
-    booted(seed / BATCH_SEEDS, bug, true, move |mut cluster, directory| {
-        restore_tree(directory, &read_tree(directory)?)?;
+pub fn aloud(seed: u64, recovery: Option<&recovery::Options>, history: bool) -> anyhow::Result<Report> {
+    booted(seed / BATCH_SEEDS, recovery, true, move |mut cluster, directory| {
+        Tree::read(directory)?.write(directory)?;
         let report = outcome(&mut cluster, seed);
-        cluster.iter_mut().filter(|_| history).for_each(log::history);
+        cluster.iter_mut().filter(|_| history).for_each(|booted| log::history(booted.cluster()));
         std::mem::forget(cluster);
         Ok(report)
     })
 }
 
-fn outcome(cluster: &mut Result<Cluster, Failure>, seed: u64) -> Report {
+fn outcome(cluster: &mut Boot, seed: u64) -> Report {
     match cluster {
-        Ok(cluster) => run::run(cluster, seed),
+        Ok(cluster) => run::run(cluster.as_mut(), seed),
         Err(failure) => Report::failed(seed, failure.clone()),
     }
 }
@@ -70,20 +82,21 @@ fn outcome(cluster: &mut Result<Cluster, Failure>, seed: u64) -> Report {
 /// Boots the cluster of a batch, on a new thread: what libraries keep for each thread must not be older than the seed.
 fn booted<T: Send>(
     batch: u64,
-    bug: Option<Bug>,
+    recovery: Option<&recovery::Options>,
     loud: bool,
-    then: impl FnOnce(Result<Cluster, Failure>, &Path) -> anyhow::Result<T> + Send,
+    then: impl FnOnce(Boot, &Path) -> anyhow::Result<T> + Send,
 ) -> anyhow::Result<T> {
     // What is synced to memory costs nothing.
-    let directory = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir())?;
-    known_bugs::switch(bug);
+    let directory = tempfile::tempdir_in("/dev/shm").ok();
+    let directory = directory.filter(|one| free_bytes(one.path()).is_ok_and(|free| free >= FREE_BYTES_MIN));
+    let directory = directory.map_or_else(tempfile::tempdir, Ok)?;
     if loud {
         log::start();
     }
     system::seed(batch);
     let simulate = || {
         alarm::set(HANG_S);
-        let cluster = run::boot(batch, directory.path(), loud);
+        let cluster = boot(batch, recovery, directory.path(), loud);
         alarm::cancel();
         then(cluster, directory.path())
     };
@@ -93,26 +106,22 @@ fn booted<T: Send>(
     })
 }
 
-/// Directories and files, with the content of the files.
-type Tree = Vec<(PathBuf, Option<Vec<u8>>)>;
-
-/// The few files that servers keep on a real disk: keys, and who a member is.
-fn read_tree(directory: &Path) -> std::io::Result<Tree> {
-    let mut tree = vec![(directory.to_owned(), None)];
-    for entry in std::fs::read_dir(directory)? {
-        let path = entry?.path();
-        match path.is_dir() {
-            true => tree.extend(read_tree(&path)?),
-            false => tree.push((path.clone(), Some(std::fs::read(path)?))),
+fn boot(batch: u64, recovery: Option<&recovery::Options>, directory: &Path, loud: bool) -> Boot {
+    let mut booted: Box<dyn Booted> = match recovery {
+        Some(options) => {
+            let booted = Recovery::boot(batch, directory, loud, options.clone());
+            Box::new(booted.map_err(|why| Failure::new("boot", format!("{why:#}")))?)
         }
+        None => Box::new(run::boot(batch, directory, loud)?),
+    };
+    if booted.cluster().world.has_used_threads() {
+        return Err(Failure::new("boot", "a host has used a thread, and cannot be forked"));
     }
-    Ok(tree)
-}
-
-fn restore_tree(directory: &Path, tree: &Tree) -> std::io::Result<()> {
-    std::fs::remove_dir_all(directory)?;
-    tree.iter().try_for_each(|(path, content)| match content {
-        Some(content) => std::fs::write(path, content),
-        None => std::fs::create_dir(path),
-    })
+    // The thread of a killed host may still be exiting, and must not hold a lock during a fork.
+    let is_blocking =
+        |task: fs::DirEntry| fs::read(task.path().join("comm")).is_ok_and(|name| name == b"blocking\n");
+    while fs::read_dir("/proc/self/task").into_iter().flatten().flatten().any(is_blocking) {
+        std::thread::yield_now();
+    }
+    Ok(booted)
 }

@@ -49,24 +49,35 @@ pub struct Cluster {
 impl Cluster {
     /// Starts servers and nodes. Nothing runs before the first step.
     pub fn new(batch: u64, directory: &Path, loud: bool) -> anyhow::Result<Self> {
-        record_first_panic();
         let (mut world, count) = (World::new(batch), plan::servers(batch));
         make_keys(&directory.join("pki"))?;
         let mut servers: Vec<_> = (0..count)
             .map(|index| Server::new(&mut world, index, count, plan::sizes(batch), directory))
             .collect();
-        let mut nodes: Vec<_> = (0..NODES).map(|index| Node::new(&mut world, index, count)).collect();
-        servers.iter_mut().for_each(|server| server.start(&mut world));
+        let mut nodes: Vec<_> = (0..NODES).map(|index| Node::new(&mut world, index, count, None)).collect();
+        for server in &mut servers {
+            kontiki::operations::lineage::create(&server.options.data_dir)?;
+            server.start(&mut world);
+        }
         nodes.iter_mut().for_each(|node| node.start(&mut world));
+        let mut cluster = Self::of(world, servers, nodes, batch, loud);
+        cluster.admins = cluster
+            .world
+            .enter(cluster.clients, || (0..count).map(|index| server::client([index])).collect());
+        Ok(cluster)
+    }
+
+    /// Adds the host of the clients to these machines.
+    pub fn of(mut world: World, servers: Vec<Server>, nodes: Vec<Node>, batch: u64, loud: bool) -> Self {
+        record_first_panic();
         let clients = world.add(Ipv4Addr::new(10, 0, 2, 1).into());
         world.spawn(clients, || Box::pin(async {}));
-        let admins = world.enter(clients, || (0..count).map(|index| server::client([index])).collect());
-        Ok(Self {
+        Self {
             world,
             servers,
             nodes,
             clients,
-            admins,
+            admins: Vec::new(),
             monitor: None,
             repairs: BTreeMap::new(),
             strikes: 0,
@@ -74,7 +85,7 @@ impl Cluster {
             trace: Trace::new(loud),
             coverage: Coverage::default(),
             loud,
-        })
+        }
     }
 
     pub fn now_ms(&self) -> u64 {
@@ -212,13 +223,16 @@ impl Cluster {
         if let Some(panic) = PANIC.get() {
             return Err(Failure::new("panic", panic));
         }
-        if let Some((name, why)) =
-            self.servers.iter().find_map(|server| Some((&server.name, server.ended()?)))
+        if let Some((name, why)) = self
+            .servers
+            .iter()
+            .filter(|server| !server.may_end)
+            .find_map(|server| Some((&server.name, server.ended()?)))
         {
             return Err(Failure::new("ended", format!("{name} ended by itself: {why}")));
         }
         if self.now_ms().is_multiple_of(CONTAINERS_MS) {
-            (0..NODES).for_each(|node| self.report_containers(node));
+            (0..self.nodes.len()).for_each(|node| self.report_containers(node));
             self.remark(format_args!("the store is at revision {}", self.revision()));
         }
         if self.now_ms().is_multiple_of(FLUSH_MS) {
@@ -231,7 +245,7 @@ impl Cluster {
 }
 
 /// The keys come from the cryptography's own source of randomness, and differ between runs of a seed. Their sizes must not.
-fn make_keys(directory: &Path) -> anyhow::Result<()> {
+pub fn make_keys(directory: &Path) -> anyhow::Result<()> {
     kontiki::install_crypto();
     let ca = kontiki::operations::pki::Pki::open(directory)?.ca().to_owned();
     anyhow::ensure!(ca.len() <= CA_BYTES, "the certificate has {} bytes", ca.len());

@@ -86,3 +86,5 @@ pub const HANG_S: u32 = 300;
 pub const STACK_BYTES: usize = 64 << 20;
 /// Bytes to which the cluster CA's certificate is padded. It is copied into objects, and its signature has no fixed length.
 pub const CA_BYTES: usize = 800;
+/// Free space that the directory of a simulation needs, because backups refuse to fill a disk.
+pub const FREE_BYTES_MIN: u64 = 1 << 30;

@@ -9,6 +9,8 @@
 //!  host clients:   the workloads, and the invariants on API objects (tests/harness/src/workloads)
 //! ```
 //!
+//! With `--recovery`, a smaller cluster runs the operations of [`recovery`] instead.
+//!
 //! Replaced are disks, the storage engine, connections, TLS (the address of a host says who it is), clocks and randomness.
 //! `docs/testing.md` says what is checked.
 
@@ -19,13 +21,18 @@ mod limits;
 mod log;
 mod node;
 mod plan;
+mod recovery;
 mod run;
 mod scenarios;
 mod server;
 mod system;
+mod tree;
+
+use std::fmt::Debug;
 
 use clap::Parser;
 use simulation_tests::driver::{self, Simulation};
+use simulation_tests::{CLUSTER_BUGS, RECOVERY_BUGS};
 
 #[derive(Parser)]
 #[command(about = "Simulates whole clusters, each with its own faults, and checks the invariants")]
@@ -35,15 +42,41 @@ struct Flags {
     /// With --loud, also print every change of the store at the end.
     #[arg(long, requires = "loud")]
     history: bool,
+    /// Combine deletions, undelete, rollback, backup, restore and disk faults, and check that no data is lost.
+    #[arg(long)]
+    recovery: bool,
+    #[command(flatten)]
+    recovery_options: recovery::Options,
 }
 
 fn main() -> anyhow::Result<()> {
-    let Flags { common, history } = Flags::parse();
+    let flags = Flags::parse();
+    if flags.recovery {
+        simulate(flags, &RECOVERY_BUGS, client::recovery_bugs::switch)
+    } else {
+        simulate(flags, &CLUSTER_BUGS, api::known_bugs::switch)
+    }
+}
+
+fn simulate<B: Copy + Debug + Sync>(
+    flags: Flags,
+    bugs: &'static [B],
+    switch: fn(Option<B>),
+) -> anyhow::Result<()> {
+    let Flags { common, history, recovery, recovery_options } = flags;
+    let recovery = recovery.then_some(&recovery_options);
     let simulation = Simulation {
         command: "cargo xtask simulate cluster",
-        bugs: &simulation_tests::CLUSTER_BUGS,
+        flags: &recovery.map(recovery::Options::flags).unwrap_or_default(),
+        bugs,
         batch_seeds: limits::BATCH_SEEDS,
-        work: batch::work,
+        work: &|seeds, bug| {
+            switch(bug);
+            batch::work(seeds, recovery)
+        },
     };
-    simulation.run(common, |seed, bug| batch::aloud(seed, bug, history))
+    simulation.run(common, |seed, bug| {
+        switch(bug);
+        batch::aloud(seed, recovery, history)
+    })
 }

@@ -1,11 +1,13 @@
 //! A node's machine, and the agent that runs on it in one life after another.
 
 use std::net::{IpAddr, Ipv4Addr};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use kontiki::operations::identity::Guard;
 use node_agent::{Agent, Neighbor, Prober};
-use node_sim::{Machine, Watches};
+use node_sim::{Disk, Machine, Watches};
 use parking_lot::Mutex;
 use simulation_tests::{HostId, World, ambient, network};
 use tokio_util::sync::CancellationToken;
@@ -21,6 +23,7 @@ pub struct Node {
     /// Whether an agent runs.
     pub is_up: bool,
     servers: usize,
+    data_dir: Option<PathBuf>,
     news: Arc<Mutex<News>>,
 }
 
@@ -48,24 +51,30 @@ pub fn name_at(at: IpAddr) -> Option<String> {
 
 impl Node {
     /// Not started yet.
-    pub fn new(world: &mut World, index: usize, servers: usize) -> Self {
+    pub fn new(world: &mut World, index: usize, servers: usize, disk: Option<Disk>) -> Self {
         let (host, news) = (world.add(address(index)), Arc::<Mutex<News>>::default());
-        let machine = Machine::new(node_sim::Options::new(name(index), address(index)));
+        let data_dir = disk.as_ref().map(|disk| disk.root_dir.clone());
+        let machine =
+            Machine::new(node_sim::Options { disk, ..node_sim::Options::new(name(index), address(index)) });
         let ours = news.clone();
         machine.observe(move |event: &node_sim::Event| {
             let pod = &event.pod;
             let line = || format!("{}/{} {} {:?}", pod.namespace, pod.name, pod.uid, event.kind);
             ambient::measured(|| ours.lock().events.push(line()));
         });
-        Self { host, name: name(index), machine, is_up: false, servers, news }
+        Self { host, name: name(index), machine, is_up: false, servers, data_dir, news }
     }
 
     pub fn start(&mut self, world: &mut World) {
         self.is_up = true;
         let (machine, servers, news) = (self.machine.clone(), self.servers, self.news.clone());
+        let data_dir = self.data_dir.clone();
         world.spawn(self.host, || {
             Box::pin(async move {
-                let objects = server::client(0..servers);
+                let mut objects = server::client(0..servers);
+                if let Some(data_dir) = data_dir {
+                    objects = Arc::new(Guard::new(objects, &data_dir, machine.name()));
+                }
                 let prepare = Box::new(|agent: Agent| agent.with_prober(Arc::new(Ping)));
                 let ended =
                     machine.run_agent_with(objects, Watches::Own, CancellationToken::new(), prepare).await;

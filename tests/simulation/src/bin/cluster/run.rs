@@ -8,6 +8,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use simulation_tests::{Failure, HostId, Report};
 
+use crate::batch::Booted;
 use crate::cluster::Cluster;
 use crate::limits::{
     BOOT_MS, BYTES_PER_REVISION_MAX, EXTRA_TASKS_MAX, GROWTH_BYTES_MAX, LEADER_TASKS_MAX, LEFTOVERS_MS,
@@ -27,22 +28,19 @@ pub fn boot(batch: u64, directory: &Path, loud: bool) -> Result<Cluster, Failure
     expect(is_ready, "boot", || format!("the nodes are not ready after {BOOT_MS} ms"))?;
     cluster.note(format_args!("the nodes are ready"));
     cluster.pass(SETTLE_MS)?;
-    expect(!cluster.world.has_used_threads(), "boot", || {
-        "a host has used a thread, and cannot be forked".to_owned()
-    })?;
     Ok(cluster)
 }
 
 /// Runs a seed on the cluster that its batch has booted.
-pub fn run(cluster: &mut Cluster, seed: u64) -> Report {
+pub fn run(booted: &mut dyn Booted, seed: u64) -> Report {
+    let cluster = booted.cluster();
     system::seed(!seed);
     rand::rng().reseed().expect("the simulated source never fails");
     cluster.world.network().reseed(seed);
     cluster.chance = StdRng::seed_from_u64(!seed);
-    let (plan, began_ms) = (plan::plan(seed, cluster.servers.len()), cluster.now_ms());
-    let revision = cluster.revision();
-    cluster.note(format_args!("{plan:?}"));
-    let failure = play(cluster, seed, &plan).err();
+    let began_ms = cluster.now_ms();
+    let failure = booted.play_seed(seed).err();
+    let cluster = booted.cluster();
     let failure = failure.map(|failure| Failure {
         detail: format!("{} (at {} ms)", failure.detail, cluster.now_ms()),
         ..failure
@@ -50,8 +48,21 @@ pub fn run(cluster: &mut Cluster, seed: u64) -> Report {
     let (digest, packets) = cluster.world.network().digest();
     cluster.note(format_args!("{packets} packets, {digest:016x}"));
     cluster.coverage.add("simulated ms", cluster.world.now_ms() - began_ms);
-    cluster.coverage.add("writes to the store", (cluster.revision() - revision).try_into().unwrap_or(0));
     Report { seed, digest: cluster.trace.digest().0, coverage: cluster.coverage.clone(), failure }
+}
+
+impl Booted for Cluster {
+    fn cluster(&mut self) -> &mut Cluster {
+        self
+    }
+
+    fn play_seed(&mut self, seed: u64) -> Result<(), Failure> {
+        let (plan, revision) = (plan::plan(seed, self.servers.len()), self.revision());
+        self.note(format_args!("{plan:?}"));
+        let outcome = play(self, seed, &plan);
+        self.coverage.add("writes to the store", (self.revision() - revision).try_into().unwrap_or(0));
+        outcome
+    }
 }
 
 fn play(cluster: &mut Cluster, seed: u64, plan: &Plan) -> Result<(), Failure> {

@@ -8,7 +8,8 @@ use api::objects::Objects;
 use apiserver::Transport;
 use client::grpc::Remote;
 use futures::future::BoxFuture;
-use kontiki::{ControlPlane, Host, Options, Peer};
+use kontiki::operations::backup;
+use kontiki::{Builder, ControlPlane, Host, Options, Peer};
 use parking_lot::Mutex;
 use raft::disk::SimDisk;
 use registry::Caller;
@@ -16,12 +17,13 @@ use simulation_tests::network::{Listener, Stream};
 use simulation_tests::{HostId, World, grpc};
 use store::Sizes;
 use store::engine::memory::MemoryEngine;
+use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::node;
 
-const API_PORT: u16 = 6443;
-const PEER_PORT: u16 = 2380;
+pub const API_PORT: u16 = 6443;
+pub const PEER_PORT: u16 = 2380;
 
 /// A server's machine.
 pub struct Server {
@@ -32,21 +34,29 @@ pub struct Server {
     /// Holds the state. A crash keeps what was flushed, and a prefix of the rest.
     pub engine: MemoryEngine,
     pub is_up: bool,
+    /// Whether it may stop by itself, as it must on a wrong disk.
+    pub may_end: bool,
+    pub options: Options,
+    pub backup_options: Option<backup::Options>,
     sizes: Sizes,
-    options: Options,
     life: Arc<Mutex<Life>>,
 }
 
 #[derive(Default)]
 struct Life {
     store: Option<store::Handle>,
+    backups: Option<Arc<backup::service::Service>>,
     /// Whether a node has connected.
     has_nodes: bool,
     /// Why the control plane ended by itself.
     ended: Option<String>,
 }
 
-fn address(index: usize) -> IpAddr {
+pub fn peer(index: usize) -> Peer {
+    Peer { name: format!("server-{index}"), url: format!("http://{}:{PEER_PORT}", address(index)) }
+}
+
+pub fn address(index: usize) -> IpAddr {
     Ipv4Addr::new(10, 0, 0, 1 + index as u8).into()
 }
 
@@ -60,10 +70,6 @@ pub fn client(servers: impl IntoIterator<Item = usize>) -> Arc<dyn Objects> {
 impl Server {
     /// One of `count` founders, not started yet. The keys of the cluster are in `pki` below `directory`.
     pub fn new(world: &mut World, index: usize, count: usize, sizes: Sizes, directory: &Path) -> Self {
-        let peer = |index| Peer {
-            name: format!("server-{index}"),
-            url: format!("http://{}:{PEER_PORT}", address(index)),
-        };
         let name = peer(index).name;
         let mut options = Options::default();
         options.name = name.clone();
@@ -75,7 +81,18 @@ impl Server {
         // The audit log has a thread of its own.
         options.audit.log_path = Some("".into());
         let (disk, engine, life) = (SimDisk::default(), MemoryEngine::new(), Arc::default());
-        Self { host: world.add(address(index)), name, disk, engine, is_up: false, sizes, options, life }
+        Self {
+            host: world.add(address(index)),
+            name,
+            disk,
+            engine,
+            is_up: false,
+            may_end: false,
+            options,
+            backup_options: None,
+            sizes,
+            life,
+        }
     }
 
     pub fn start(&mut self, world: &mut World) {
@@ -92,10 +109,17 @@ impl Server {
             sizes: Some(self.sizes),
             ..store::Seams::default()
         };
-        let (options, life) = (self.options.clone(), self.life.clone());
+        // The server looks for the directory of its database, which is in memory here.
+        let directory = self.options.data_dir.join("store");
+        if directory.exists() {
+            std::fs::create_dir_all(directory.join("state")).expect("the simulation's directory is writable");
+        }
+        let builder = ControlPlane::builder().options(self.options.clone()).host(Host { store, connect });
+        let builder = self.backup_options.clone().into_iter().fold(builder, Builder::backups);
+        let life = self.life.clone();
         world.spawn(self.host, || {
             Box::pin(async move {
-                let ended = serve(options, Host { store, connect }, &life).await;
+                let ended = serve(builder, &life).await;
                 life.lock().ended = Some(format!("{ended:?}"));
             })
         });
@@ -111,6 +135,10 @@ impl Server {
         self.life.lock().store.clone()
     }
 
+    pub fn backups(&self) -> Option<Arc<backup::service::Service>> {
+        self.life.lock().backups.clone()
+    }
+
     pub fn has_nodes(&self) -> bool {
         self.life.lock().has_nodes
     }
@@ -120,11 +148,9 @@ impl Server {
     }
 }
 
-async fn serve(options: Options, host: Host, life: &Arc<Mutex<Life>>) -> anyhow::Result<()> {
-    if kontiki::operations::lineage::is_unused(&options.data_dir, options.pki_dir.as_deref()) {
-        kontiki::operations::lineage::create(&options.data_dir)?;
-    }
-    let control_plane = ControlPlane::builder().options(options).host(host).spawn().await?;
+async fn serve(builder: Builder, life: &Arc<Mutex<Life>>) -> anyhow::Result<()> {
+    let control_plane = builder.spawn().await?;
+    life.lock().backups = control_plane.backups();
     life.lock().store = control_plane.store();
     let (api, routes) = (control_plane.api(), control_plane.peer_routes().unwrap_or_default());
     let life = life.clone();
@@ -137,8 +163,9 @@ async fn serve(options: Options, host: Host, life: &Arc<Mutex<Life>>) -> anyhow:
         }
     };
     // Tasks of their own, so that a connection does not poll the whole server.
-    tokio::spawn(clients);
-    tokio::spawn(grpc::serve(Listener::bind(PEER_PORT), routes));
+    let mut listeners = JoinSet::new();
+    listeners.spawn(clients);
+    listeners.spawn(grpc::serve(Listener::bind(PEER_PORT), routes));
     Ok(control_plane.run(CancellationToken::new()).await?)
 }
 
@@ -151,6 +178,6 @@ fn caller(from: IpAddr) -> Caller {
     Caller { user, groups: vec![group.to_owned()], ..Caller::default() }
 }
 
-fn connect(address: SocketAddr) -> BoxFuture<'static, std::io::Result<Box<dyn Transport>>> {
+pub fn connect(address: SocketAddr) -> BoxFuture<'static, std::io::Result<Box<dyn Transport>>> {
     Box::pin(async move { Ok(Box::new(Stream::connect(address).await?) as Box<dyn Transport>) })
 }

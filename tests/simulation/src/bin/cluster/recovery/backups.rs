@@ -1,0 +1,130 @@
+//! Backup and restore. Both block and use real threads, so simulated time stands still while they run.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use anyhow::{Context, Result};
+use kontiki::Peer;
+use kontiki::operations::backup::probe::Dialer;
+use kontiki::operations::backup::restore::{Archive, Member};
+use kontiki::operations::backup::{self, Key, Location, Made};
+use rand::Rng;
+use simulation_tests::grpc;
+use store::engine::rocks::RocksEngine;
+
+use super::Recovery;
+use super::limits::RECOVERY_MS;
+use super::objects::Contents;
+use super::servers::{Image, copy};
+use crate::scenarios::expect;
+use crate::server::{connect, peer};
+use crate::system;
+use crate::tree::Tree;
+
+/// The last backup, and the state that it must restore.
+#[derive(Clone)]
+pub struct Backup {
+    made: Made,
+    contents: Contents,
+    members: BTreeSet<usize>,
+    is_rotating: bool,
+}
+
+/// All servers share one location, which survives their disks.
+pub fn options(directory: &Path) -> backup::Options {
+    let mut options = backup::Options::default();
+    options.location = directory.join("backups").display().to_string();
+    options.retention = 2;
+    options
+}
+
+impl Recovery {
+    pub(super) fn back_up(&mut self, server: usize) -> Result<()> {
+        let service = self.cluster.servers[server].backups().context("the server does not run")?;
+        let made = self.blocking(server, || Ok(service.write_archive()?))?;
+        let (contents, members) = (self.expected.clone(), self.members.clone());
+        self.backup = Some(Backup { made, contents, members, is_rotating: self.is_rotating });
+        Ok(())
+    }
+
+    /// Restores on a member that has lost its disk. The other members are switched off for it, and then return.
+    pub(super) fn restore(&mut self, server: usize, backup: Backup) -> Result<()> {
+        let others: Vec<_> = self.members.iter().copied().filter(|other| *other != server).collect();
+        self.replace_disk(server, Image::default())?;
+        let directory = self.directory.clone();
+        let mut archive = self.blocking(server, || open(&directory, &backup.made))?;
+        // An archive does not know the servers that joined later.
+        if others.iter().any(|other| backup.members.contains(other)) {
+            let is_refused = self.check_old_servers(&mut archive)?.is_err();
+            expect(is_refused, "second-cluster", || format!("a restore is allowed while {others:?} run"))?;
+            self.cluster.coverage.hit("restores refused");
+        }
+        others.iter().for_each(|other| self.stop_server(*other));
+        self.check_old_servers(&mut archive)??;
+
+        let data_dir = self.cluster.servers[server].options.data_dir.clone();
+        let engine = self.blocking(server, || {
+            let Peer { name, url: peer_url } = peer(server);
+            archive.restore(&data_dir, Member { name, peer_url })?.finish()?;
+            let state = data_dir.join("store/state");
+            let engine = copy(&RocksEngine::open(&state)?)?;
+            Tree::default().write(&state)?;
+            Ok(engine)
+        })?;
+        let restored = &mut self.cluster.servers[server];
+        restored.engine = engine;
+        restored.options.peers = vec![peer(server)];
+        restored.options.has_joined = false;
+        self.set_members([server].into());
+        (self.expected, self.is_rotating) = (backup.contents, backup.is_rotating);
+        self.moments.clear();
+        self.volumes.values_mut().for_each(|volume| volume.claim_uid = None);
+        self.start_server(server);
+        self.await_members()?;
+        self.read_objects()?;
+
+        self.start_suspects(&others)?;
+        others.iter().for_each(|other| self.stop_server(*other));
+        Ok(())
+    }
+
+    fn check_old_servers(&mut self, archive: &mut Archive) -> Result<Result<()>> {
+        let dialer = Dialer::Hosted { connect, dial: grpc::dial };
+        let check = async { anyhow::Ok(archive.check_old_servers_with(&dialer, false).await?) };
+        Ok(self.drive(RECOVERY_MS, check)?)
+    }
+
+    /// Runs work with a server's wall clock and a real thread pool.
+    fn blocking<T>(&mut self, server: usize, work: impl FnOnce() -> Result<T>) -> Result<T> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
+        let outcome = self.cluster.world.enter(self.cluster.servers[server].host, || {
+            let _context = runtime.enter();
+            work()
+        });
+        drop(runtime);
+        // The threads have drawn an unknown amount of randomness.
+        system::seed(self.cluster.chance.random());
+        rand::rng().reseed().expect("the simulated source never fails");
+        outcome
+    }
+}
+
+/// Opens the backup that `kontiki restore` chooses, which must have the newest data.
+fn open(directory: &Path, last: &Made) -> Result<Archive> {
+    let (options, key) = (options(directory), Key::of_cluster(&directory.join("pki"))?);
+    let location = Location::open(&options.location, &options)?;
+    let name = match backup::choose(&location, &key, &|_| {}) {
+        // The operator is asked to name one.
+        Err(backup::Error::SeveralClusters(_)) => {
+            last.location.rsplit('/').next().unwrap_or_default().to_owned()
+        }
+        chosen => {
+            let (name, verified) = chosen?;
+            expect(verified.snapshot.revision == last.revision, "backup", || {
+                format!("{name} was chosen instead of {last:?}")
+            })?;
+            name
+        }
+    };
+    Ok(Archive::open(&location, &name, &key)?)
+}

@@ -1,0 +1,317 @@
+//! Combines deletions, recovery features and disk faults at random, and checks that no data is lost (invariants D1 to D3).
+//!
+//! Operations run one after the other. Node outages, wrong clocks, key rotations and all grace periods continue in the background.
+//! After each operation the driver compares the API and the nodes' disks with what the user has asked for.
+
+mod backups;
+mod limits;
+mod objects;
+mod past;
+mod plan;
+mod requests;
+mod servers;
+mod volumes;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, ensure};
+use clap::ValueEnum;
+use rand::Rng;
+use rand::seq::IteratorRandom;
+use simulation_tests::{Failure, World};
+
+use self::limits::{
+    BOOT_WRITES, ERASURE_MS, IDLE_MS, NODES, PAUSE_MS, QUIET_MS, SERVERS, SETTLE_MS, TRASH_S, WINDOW_S,
+};
+use self::objects::{Contents, Objects, SETS};
+use self::plan::Operation;
+use crate::batch::Booted;
+use crate::cluster::{Cluster, make_keys};
+use crate::node::Node;
+use crate::plan::{Direction, Fault, Reach, Who};
+use crate::tree::Tree;
+
+/// Which operations run.
+#[derive(Clone, clap::Args)]
+pub struct Options {
+    /// With --recovery, draw only from these operations.
+    #[arg(long, value_delimiter = ',', requires = "recovery")]
+    operations: Vec<Operation>,
+    /// Run each of --operations once, in the given order.
+    #[arg(long, requires = "operations")]
+    in_order: bool,
+    /// With --recovery, the number of operations for each seed.
+    #[arg(long, default_value_t = 12)]
+    steps: usize,
+}
+
+impl Options {
+    /// The flags that select these options.
+    pub fn flags(&self) -> Vec<String> {
+        let names =
+            self.operations.iter().filter_map(|one| Some(one.to_possible_value()?.get_name().to_owned()));
+        let names = names.collect::<Vec<_>>().join(",");
+        let mut flags = vec!["--recovery".to_owned(), format!("--steps={}", self.steps)];
+        flags.extend((!names.is_empty()).then(|| format!("--operations={names}")));
+        flags.extend(self.in_order.then(|| "--in-order".to_owned()));
+        flags
+    }
+}
+
+/// A cluster, and what its user and its operator know about it.
+pub struct Recovery {
+    cluster: Cluster,
+    options: Options,
+    directory: PathBuf,
+    /// The servers that should be serving.
+    members: BTreeSet<usize>,
+    /// The UID of the namespace `kube-system`.
+    cluster_uid: String,
+    /// The API after the last operation.
+    objects: Objects,
+    /// What the user has written, or has been told was restored.
+    expected: Contents,
+    /// Earlier states since the last restore, oldest first.
+    moments: Vec<past::Moment>,
+    volumes: BTreeMap<String, volumes::Volume>,
+    /// The UIDs of the claims that the user has asked to delete.
+    deleted_claims: BTreeSet<String>,
+    backup: Option<backups::Backup>,
+    server_snapshots: BTreeMap<usize, servers::Image>,
+    node_snapshots: Vec<Tree>,
+    is_rotating: bool,
+    /// The operations so far, for the report of a failure.
+    done: Vec<Operation>,
+}
+
+impl Booted for Recovery {
+    fn cluster(&mut self) -> &mut Cluster {
+        &mut self.cluster
+    }
+
+    fn play_seed(&mut self, _seed: u64) -> Result<(), Failure> {
+        self.run().map_err(|why| {
+            let failure = why.downcast().unwrap_or_else(|why| Failure::new("operation", format!("{why:#}")));
+            Failure::new(&failure.check, format!("{}, after {:?}", failure.detail, self.done))
+        })
+    }
+}
+
+impl Recovery {
+    /// Starts a cluster with two databases and some history.
+    pub fn boot(batch: u64, directory: &Path, loud: bool, options: Options) -> Result<Self> {
+        let (mut world, founders) = (World::new(batch), plan::founders(batch));
+        make_keys(&directory.join("pki"))?;
+        let servers = (0..SERVERS).map(|index| servers::machine(&mut world, index, founders, directory));
+        let servers = servers.collect::<Result<_>>()?;
+        let mut nodes = Vec::new();
+        for index in 0..NODES {
+            let root_dir = volumes::root(directory, index);
+            std::fs::create_dir(&root_dir)?;
+            let disk = node_sim::Disk { root_dir, trash_seconds: TRASH_S };
+            nodes.push(Node::new(&mut world, index, SERVERS, Some(disk)));
+        }
+        let mut recovery = Self {
+            cluster: Cluster::of(world, servers, nodes, batch, loud),
+            options,
+            directory: directory.to_owned(),
+            members: BTreeSet::new(),
+            cluster_uid: String::new(),
+            objects: Objects::default(),
+            expected: Contents::new(),
+            moments: Vec::new(),
+            volumes: BTreeMap::new(),
+            deleted_claims: BTreeSet::new(),
+            backup: None,
+            server_snapshots: BTreeMap::new(),
+            node_snapshots: Vec::new(),
+            is_rotating: false,
+            done: Vec::new(),
+        };
+        recovery.set_members((0..founders).collect());
+        recovery.populate()?;
+        Ok(recovery)
+    }
+
+    fn populate(&mut self) -> Result<()> {
+        self.cluster.world.set_idle_ms(self.cluster.clients, IDLE_MS);
+        self.members.clone().into_iter().for_each(|server| self.start_server(server));
+        self.await_members()?;
+        self.start_nodes();
+        self.cluster_uid = api::meta::uid(&self.get(servers::KUBE_SYSTEM)?).to_owned();
+        for set in SETS {
+            self.apply_set(set, 1)?;
+        }
+        for _ in 0..BOOT_WRITES {
+            self.cluster.pass(WINDOW_S * 1000 / 4)?;
+            self.write()?;
+            self.observe()?;
+        }
+        ensure!(
+            self.volumes.len() == SETS.len(),
+            "the databases do not run: {}",
+            self.get("/api/v1/events")?
+        );
+        self.snapshot()?;
+        // Agents use threads for files, which a fork would lose. Each seed starts them again.
+        self.cluster.nodes.iter_mut().for_each(|node| node.kill(&mut self.cluster.world));
+        Ok(self.cluster.pass(QUIET_MS)?)
+    }
+
+    fn start_nodes(&mut self) {
+        for node in &mut self.cluster.nodes {
+            self.cluster.world.set_idle_ms(node.host, IDLE_MS);
+            node.start(&mut self.cluster.world);
+        }
+    }
+
+    fn run(&mut self) -> Result<()> {
+        self.start_nodes();
+        let Options { mut operations, in_order, steps } = self.options.clone();
+        if operations.is_empty() {
+            operations = plan::operations(&mut self.cluster.chance);
+        }
+        if in_order {
+            operations.into_iter().try_for_each(|operation| self.step(operation))?;
+        } else {
+            // Bounded, because all selected operations may be impossible.
+            for _ in 0..steps * steps {
+                if self.done.len() < steps {
+                    let operation = *self.pick(&operations).context("no operations")?;
+                    self.step(operation)?;
+                }
+            }
+        }
+        self.cluster.repair_until(u64::MAX);
+        self.cluster.pass(ERASURE_MS)?;
+        self.observe()?;
+        self.check_single_cluster()?;
+        self.orphaned_volumes().iter().try_for_each(|name| self.recover_volume(name))
+    }
+
+    fn step(&mut self, operation: Operation) -> Result<()> {
+        self.cluster.note(format_args!("OPERATION {operation:?}"));
+        self.done.push(operation);
+        let Some(outcome) = self.attempt(operation) else {
+            self.cluster.note(format_args!("skipped"));
+            self.done.pop();
+            return Ok(());
+        };
+        outcome?;
+        self.cluster.coverage.add(format!("operation: {operation:?}"), 1);
+        if self.is_rotating {
+            self.rotate()?;
+        }
+        self.settle()?;
+        self.observe()
+    }
+
+    /// Chooses a target and runs the operation. Returns `None` if it is not possible now.
+    fn attempt(&mut self, operation: Operation) -> Option<Result<()>> {
+        let is_writable = !self.objects.is_namespace_terminating();
+        let (member, members) = (self.any_member(), self.members.len());
+        let running: Vec<_> = (0..NODES).filter(|node| self.cluster.nodes[*node].is_up).collect();
+        let node = self.pick(running);
+        let pause_ms = self.cluster.chance.random_range(PAUSE_MS);
+        match operation {
+            Operation::Write => is_writable.then(|| self.write()),
+            Operation::Scale => {
+                let (set, replicas) = (self.pick(SETS)?, self.pick(0..=2)?);
+                is_writable.then(|| self.apply_set(set, replicas))
+            }
+            Operation::DeleteSet => {
+                self.pick(self.objects.names(objects::STATEFUL_SETS)).map(|set| self.delete_set(&set))
+            }
+            Operation::DeleteClaim => {
+                self.pick(self.objects.names(objects::CLAIMS)).map(|claim| self.delete_claim(&claim))
+            }
+            Operation::DeleteNamespace => self.objects.has_namespace().then(|| self.delete_namespace()),
+            Operation::DeleteVolume => {
+                self.pick(self.objects.released_volumes()).map(|name| self.delete_volume(&name))
+            }
+            Operation::ReadPast => self.pick(self.moments.clone()).map(|moment| self.read_past(&moment)),
+            Operation::Undelete => {
+                self.recent_moment().filter(|_| is_writable).map(|to| self.go_back("undelete", &to, false))
+            }
+            Operation::Rollback => {
+                let prune = self.cluster.chance.random();
+                self.recent_moment().filter(|_| is_writable).map(|to| self.go_back("rollback", &to, prune))
+            }
+            Operation::UndeleteVolume => {
+                self.pick(self.unlisted_volumes()).map(|name| self.undelete_volume(&name))
+            }
+            Operation::RecoverVolume => {
+                self.pick(self.orphaned_volumes()).map(|name| self.recover_volume(&name))
+            }
+            Operation::Backup => Some(self.back_up(member)),
+            Operation::Restore => self.backup.clone().map(|backup| self.restore(member, backup)),
+            Operation::Join => {
+                (0..SERVERS).find(|spare| !self.members.contains(spare)).map(|spare| self.join(spare))
+            }
+            Operation::Leave => (members > 1).then(|| self.leave(member)),
+            Operation::Rotate => (!self.is_rotating).then(|| self.rotate()),
+            Operation::FinishRotation => self.is_rotating.then(|| self.finish_rotation()),
+            Operation::Wait => Some(self.cluster.pass(pause_ms).map_err(Into::into)),
+            Operation::Snapshot => Some(self.snapshot()),
+            Operation::RestartServer => Some(self.restart_server(member)),
+            Operation::LoseServerDisk => Some(self.lose_server_disk(member)),
+            Operation::RevertServerDisk => {
+                self.server_snapshots.remove(&member).map(|image| self.revert_server(member, image))
+            }
+            Operation::LoseNodeDisk => Some(self.replace_node_disk(node?, &Tree::default())),
+            Operation::RevertNodeDisk => {
+                let snapshot = self.node_snapshots[node?].clone();
+                Some(self.replace_node_disk(node?, &snapshot))
+            }
+            Operation::CloneNodeDisk => Some(self.clone_node_disk(node?)),
+            Operation::NodeOutage => {
+                let who = Who::Node(node?);
+                let fault = self.pick([
+                    Fault::Kill(who),
+                    Fault::PowerOff(who),
+                    Fault::Cut(who, Reach::Servers, Direction::Both),
+                ])?;
+                self.cluster.strike(fault, pause_ms);
+                Some(Ok(()))
+            }
+            Operation::WrongClock => {
+                let who = self.pick([Who::Server(member), Who::StoreLeader, Who::Node(node?)])?;
+                let hours: i64 = self.pick([-240, -2, 2, 240])?;
+                self.cluster.strike(Fault::Clock(who, hours * 3_600_000), pause_ms);
+                Some(Ok(()))
+            }
+        }
+    }
+
+    fn snapshot(&mut self) -> Result<()> {
+        let trees = (0..NODES).map(|node| Tree::read(&volumes::root(&self.directory, node)));
+        self.node_snapshots = trees.collect::<Result<_, _>>()?;
+        self.snapshot_servers()
+    }
+
+    /// Lets the controllers react.
+    fn settle(&mut self) -> Result<()> {
+        for _ in 0..SETTLE_MS / QUIET_MS {
+            let revision = self.cluster.revision();
+            self.cluster.pass(QUIET_MS)?;
+            if self.cluster.revision() == revision {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks the objects and the volumes, and remembers the state for later rollbacks.
+    fn observe(&mut self) -> Result<()> {
+        self.read_objects()?;
+        self.check_volumes()?;
+        self.use_volumes()?;
+        self.record_moment();
+        Ok(())
+    }
+
+    fn pick<T>(&mut self, choices: impl IntoIterator<Item = T>) -> Option<T> {
+        choices.into_iter().choose(&mut self.cluster.chance)
+    }
+}

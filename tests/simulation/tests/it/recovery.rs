@@ -1,0 +1,42 @@
+//! The recovery runs of the simulation of a whole cluster.
+
+use crate::simulate;
+
+const BINARY: &str = env!("CARGO_BIN_EXE_kontiki-simulate-cluster");
+
+#[test]
+fn a_few_seeds_lose_no_data() {
+    simulate(BINARY, "--recovery --seeds 4");
+}
+
+mod extended {
+    use super::{BINARY, simulate};
+
+    #[test]
+    fn one_and_three_servers_lose_no_data() {
+        let printed = simulate(BINARY, "--recovery --seeds 64");
+        for event in [
+            "operation: Restore",
+            "dry runs that matched",
+            "deleted volumes back in use",
+            "volumes erased on request",
+        ] {
+            assert!(printed.contains(event), "{printed}");
+        }
+    }
+
+    #[test]
+    fn a_seed_with_a_restore_replays() {
+        let flags =
+            "--recovery --worker --seeds 1 --in-order --operations delete-set,backup,undelete,restore,join";
+        assert_eq!(simulate(BINARY, flags), simulate(BINARY, flags));
+    }
+
+    bugs! {
+        simulation_tests::RECOVERY_BUGS, 200;
+        a_lost_store_founds_an_empty_cluster: R1 from 0 with "--recovery",
+        a_restore_erases_an_undeleted_volume: R2 from 0 with "--recovery --operations delete-set,backup,undelete,restore --steps 6",
+        a_stale_order_erases_an_undeleted_volume: R3 from 0 with "--recovery",
+        a_rollback_deletes_claims: R4 from 0 with "--recovery",
+    }
+}
