@@ -242,7 +242,7 @@ impl Recorder {
 }
 
 /// A file among keys that outlive the data directory. Nodes would trust an empty cluster that was founded with those keys.
-fn witness(data_dir: &Path, pki_dir: &Path) -> PathBuf {
+pub fn witness(data_dir: &Path, pki_dir: &Path) -> PathBuf {
     let path = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.to_owned());
     let hash = Sha256::digest(path.as_os_str().as_encoded_bytes());
     pki_dir.join(format!(".used-by-{}", crate::backup::hex(&hash[..8])))

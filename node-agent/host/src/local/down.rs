@@ -5,7 +5,7 @@ use std::path::Path;
 use super::{Error, machine, plan, process, state::Layout};
 use crate::data_dir;
 use async_recursion::async_recursion as boxed;
-use operations::{files::failed, pki::Pki};
+use operations::{files::failed, lineage, pki::Pki};
 
 /// The files in the directory of each process.
 const PROCESS_FILES: [&str; 3] = ["config.json", "log", "pid"];
@@ -67,6 +67,7 @@ fn delete_data(
     }
     for dir in cluster.servers.iter().map(|server| layout.server(&server.name)) {
         data_dir::clear_local_server(&dir)?;
+        data_dir::remove(&lineage::witness(&dir.join("data"), &layout.pki()))?;
         data_dir::remove_named(&dir, &PROCESS_FILES)?;
     }
     if cluster.simulated_nodes > 0 {
