@@ -71,7 +71,7 @@ impl Restore {
         restore::from_survivor(&config.data_dir(Role::Server), true, self.force, &say)?;
         self.start(&config)?;
         println!(
-            "\n`kubectl delete node NAME` removes the nodes of the lost servers. Wipe those before they are back on the network."
+            "\n`kubectl delete node NAME` removes the nodes of the lost servers. Bring old servers back one at a time, with `kontiki reset-server`."
         );
         Ok(())
     }

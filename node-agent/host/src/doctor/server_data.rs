@@ -4,12 +4,12 @@ use std::path::Path;
 
 use client::error::chain;
 use operations::{
-    backup::probe::is_rejected,
+    backup::{fence, probe::is_rejected},
     lineage::{self, Start},
 };
 
 use super::{Finding, Skip, Subject, Verdict, probe};
-use crate::config::Role;
+use crate::{config::Role, install::LEFT};
 
 const RESET: &str = "kontiki reset-server --join ADDRESS --token TOKEN";
 const RESTORE: &str = "kontiki restore LOCATION --key-file FILE";
@@ -25,15 +25,31 @@ pub(super) fn check(subject: &Subject) -> Result<Verdict, Skip> {
     } else {
         let dir = subject.config.data_dir(Role::Server);
         let has_peers = subject.config.get("join").or(subject.config.get("peer")).is_some();
-        findings.extend(examine(&dir, &dir.join("pki"), has_peers)?);
+        let removed = || {
+            (dir.join(LEFT).exists() || is_unlisted(subject))
+                .then(|| Finding::new("This server is not a member of its cluster", RESET))
+        };
+        findings.extend(examine(&dir, &dir.join("pki"), has_peers)?.or_else(removed));
     }
     Ok(Verdict::new("nothing is missing", findings))
+}
+
+/// Whether the cluster lists its members, and this machine's server is down and not among them.
+fn is_unlisted(subject: &Subject) -> bool {
+    let (Ok(status), Some(name)) = (subject.status(), subject.config.text("name")) else { return false };
+    let members: Vec<_> = status.servers.iter().filter_map(|server| server.member.as_ref()).collect();
+    let is_down =
+        status.roles.iter().any(|process| process.role == Role::Server && process.problem.is_some());
+    is_down && !members.is_empty() && members.iter().all(|member| member.name != name)
 }
 
 fn examine(dir: &Path, keys: &Path, has_peers: bool) -> Result<Option<Finding>, Skip> {
     if dir.join("tls/store-client.crt").exists() {
         // The store is external.
         return Ok(None);
+    }
+    if let Err(why) = fence::check_marker(dir) {
+        return Ok(Some(Finding::new(chain(&why), RESET)));
     }
     Ok(match lineage::decide(dir, has_peers) {
         Err(lineage::Error::File(why)) => return Err(why.into()),
