@@ -20,7 +20,6 @@ pub mod certificates;
 pub mod encryption;
 pub mod files;
 pub mod http;
-pub mod identity;
 pub mod join;
 mod limits;
 pub mod lineage;
@@ -31,6 +30,8 @@ mod pod_encryption;
 pub mod presence;
 pub mod rotation;
 pub mod upgrade;
+
+pub use join::identity;
 
 pub use options::{DEFAULT_SERVER_NAME, NodeOptions, Peer, ServerOptions};
 pub use pod_encryption::PodEncryption;

@@ -18,6 +18,7 @@ pub(crate) mod cluster_info;
 #[cfg(feature = "multicluster")]
 pub mod clusterset;
 mod error;
+pub mod identity;
 mod invitation;
 pub mod membership;
 pub mod node;
