@@ -184,7 +184,7 @@ impl<'a> Guard<'a> {
         Status::forbidden(&self.target.scope.resource.group_resource(), name, &message)
     }
 
-    /// Whether the rules somebody holds cover every single combination of `wanted`.
+    /// Whether the held rules cover every combination in `wanted`.
     fn holds(&self, namespace: &str, wanted: &[Rule]) -> bool {
         let owned = self.authorizer.read(|policy| policy.rules_for(&self.who.caller, namespace));
         wanted.iter().all(|rule| covers(&owned, rule))

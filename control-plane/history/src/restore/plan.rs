@@ -233,7 +233,7 @@ fn decide<'a>(
 fn creation<'a>(mut task: Task<'a>, then: &Value, items: &Items, is_named: bool) -> Option<Task<'a>> {
     let (key, run) = (task.key, task.item.run);
     let resource = &key.resource;
-    // A StatefulSet hands a claim to its pod just before it scales down, so a named claim returns whoever owned it.
+    // A StatefulSet hands a claim to its pod just before it scales down, so a named claim is restored regardless of its owner.
     let is_irreplaceable = content::holds_state(resource, then) || (is_named && content::is_claims(resource));
     if let Some(owner) = content::controller(then).filter(|_| !is_irreplaceable) {
         let (kind, name) = (owner["kind"].as_str()?, owner["name"].as_str()?);
