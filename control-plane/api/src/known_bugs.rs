@@ -30,6 +30,14 @@ pub enum Bug {
     K7 = 7,
     /// Writes of a former leader are accepted.
     K8 = 8,
+    /// A server that has lost its store founds an empty cluster.
+    R1 = 9,
+    /// A restored cluster erases a volume that was undeleted after the backup.
+    R2 = 10,
+    /// A node executes the order to erase a volume that has been undeleted since.
+    R3 = 11,
+    /// A rollback ignores the claims that controllers will delete because of it.
+    R4 = 12,
 }
 
 static ACTIVE: AtomicU8 = AtomicU8::new(0);

@@ -56,8 +56,6 @@ pub mod peers;
 pub mod placement;
 mod plugin;
 pub mod queue;
-#[doc(hidden)]
-pub mod recovery_bugs;
 pub mod refs;
 pub mod remote_nodes;
 mod repair;

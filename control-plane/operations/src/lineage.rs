@@ -17,11 +17,9 @@ use std::{
     time::Duration,
 };
 
+use api::known_bugs::{self, Bug};
 use async_recursion::async_recursion as boxed;
-use client::{
-    error::chain,
-    recovery_bugs::{self, Bug},
-};
+use client::error::chain;
 use registry::encryption::Encryption;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -125,7 +123,7 @@ pub fn is_unused(data_dir: &Path, pki_dir: Option<&Path>) -> bool {
 pub fn decide(data_dir: &Path, has_peers: bool) -> Result<Start, Error> {
     let has = |name: &str| data_dir.join("store").join(name).exists();
     let has_store = has("member.json") && (has("raft") || has("state"));
-    if !has_store && recovery_bugs::is_on(Bug::R1) {
+    if !has_store && known_bugs::is_on(Bug::R1) {
         forget(data_dir)?;
         return Ok(Start::Found);
     }

@@ -27,12 +27,10 @@ pub mod trace;
 mod world;
 
 use api::known_bugs::Bug;
-use client::recovery_bugs::Bug as RecoveryBug;
 pub use driver::{Failure, Report};
 pub use world::{HostId, World};
 
 /// The known bugs of the simulation of a whole cluster.
 pub const CLUSTER_BUGS: [Bug; 8] = [Bug::K1, Bug::K2, Bug::K3, Bug::K4, Bug::K5, Bug::K6, Bug::K7, Bug::K8];
 /// The known bugs of its recovery runs.
-pub const RECOVERY_BUGS: [RecoveryBug; 4] =
-    [RecoveryBug::R1, RecoveryBug::R2, RecoveryBug::R3, RecoveryBug::R4];
+pub const RECOVERY_BUGS: [Bug; 4] = [Bug::R1, Bug::R2, Bug::R3, Bug::R4];

@@ -1,10 +1,10 @@
 //! Makes and removes volumes. Everything here may happen twice.
 
+use api::known_bugs::{self, Bug};
 use client::{
     Error, clock,
     driver::After,
     local_volumes::{self, REMOVED},
-    recovery_bugs::{self, Bug},
     refs,
     typed::Deletion,
     volumes::{self, SELECTED_NODE, annotation},
@@ -65,7 +65,7 @@ impl Controller {
             Retire::Nothing => return Ok(After::Change),
             Retire::Adopt => {
                 // A node that is down still has the order from the earlier deletion.
-                if let Some(node) = node.filter(|_| !recovery_bugs::is_on(Bug::R3)) {
+                if let Some(node) = node.filter(|_| !known_bugs::is_on(Bug::R3)) {
                     if_found(
                         local_volumes::annotate(&self.client, refs::name(&*node), REMOVED, name, None).await,
                     )?;

@@ -2,8 +2,8 @@
 
 use std::collections::{HashMap, HashSet};
 
+use api::known_bugs::{self, Bug};
 use api::meta;
-use client::recovery_bugs::{self, Bug};
 use serde_json::Value;
 
 use super::{
@@ -30,7 +30,7 @@ pub fn needs_present(task: &Task<'_>) -> bool {
 
 /// `present` has the current objects that the tasks can affect: StatefulSets in full, and the outlines of the others.
 pub fn review<'a>(mut tasks: Vec<Task<'a>>, items: &Items, present: &'a Items) -> Vec<Task<'a>> {
-    if recovery_bugs::is_on(Bug::R4) {
+    if known_bugs::is_on(Bug::R4) {
         return tasks;
     }
     let mut collector = Collector::new(present);

@@ -6,11 +6,9 @@
 
 use std::{collections::BTreeSet, fs, path::Path, time::Duration};
 
+use api::known_bugs::{self, Bug};
 use api::{Status, meta};
-use client::{
-    local_volumes::REMOVED,
-    recovery_bugs::{self, Bug},
-};
+use client::local_volumes::REMOVED;
 use registry::Registry;
 use serde_json::Value;
 use tracing::warn;
@@ -48,7 +46,7 @@ async fn edit_objects(registry: &Registry, generation: &str) -> Result<(), Statu
         }
     };
     registry.edit_restored("namespaces", &mut note_namespace).await?;
-    if recovery_bugs::is_on(Bug::R2) {
+    if known_bugs::is_on(Bug::R2) {
         return Ok(());
     }
     let mut note_claim = |claim: &mut Value| {

@@ -8,12 +8,12 @@ mod tests;
 
 use std::{io, sync::Arc, time::Duration};
 
+use api::known_bugs::{self, Bug};
 use api::quantity::Quantity;
 use client::{
     Client,
     error::chain,
     local_volumes::{self, GROWN, MISSING, REMOVED},
-    recovery_bugs::{self, Bug},
     refs,
 };
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
@@ -174,7 +174,7 @@ impl Collector {
     /// A read without a resource version is linearizable.
     async fn presence(&self, name: &str) -> Result<Presence, Error> {
         Ok(match self.client.find::<PersistentVolume>("", name).await? {
-            Some(_) if recovery_bugs::is_on(Bug::R3) => Presence::Absent,
+            Some(_) if known_bugs::is_on(Bug::R3) => Presence::Absent,
             Some(volume) if refs::is_terminating(&volume) => Presence::Terminating,
             Some(_) => Presence::Present,
             None => Presence::Absent,

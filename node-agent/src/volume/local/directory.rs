@@ -17,9 +17,9 @@ use std::{
     time::Duration,
 };
 
+use api::known_bugs::{self, Bug};
 use client::{
     local_volumes::{CREATED_ON, PROVISIONER},
-    recovery_bugs::{self, Bug},
     refs,
     volumes::{PROVISIONED_BY, annotation},
 };
@@ -81,7 +81,7 @@ impl Record {
     fn is_of(&self, cluster: &str, claim_uid: &str) -> bool {
         let uid = self.spec.claim_ref.as_ref().and_then(|claim| claim.uid.as_deref());
         self.cluster == cluster
-            && (uid == Some(claim_uid) || [Bug::R2, Bug::R3].into_iter().any(recovery_bugs::is_on))
+            && (uid == Some(claim_uid) || [Bug::R2, Bug::R3].into_iter().any(known_bugs::is_on))
     }
 }
 

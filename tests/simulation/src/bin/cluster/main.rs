@@ -28,8 +28,7 @@ mod server;
 mod system;
 mod tree;
 
-use std::fmt::Debug;
-
+use api::known_bugs::switch;
 use clap::Parser;
 use simulation_tests::driver::{self, Simulation};
 use simulation_tests::{CLUSTER_BUGS, RECOVERY_BUGS};
@@ -50,25 +49,12 @@ struct Flags {
 }
 
 fn main() -> anyhow::Result<()> {
-    let flags = Flags::parse();
-    if flags.recovery {
-        simulate(flags, &RECOVERY_BUGS, client::recovery_bugs::switch)
-    } else {
-        simulate(flags, &CLUSTER_BUGS, api::known_bugs::switch)
-    }
-}
-
-fn simulate<B: Copy + Debug + Sync>(
-    flags: Flags,
-    bugs: &'static [B],
-    switch: fn(Option<B>),
-) -> anyhow::Result<()> {
-    let Flags { common, history, recovery, recovery_options } = flags;
+    let Flags { common, history, recovery, recovery_options } = Flags::parse();
     let recovery = recovery.then_some(&recovery_options);
     let simulation = Simulation {
         command: "cargo xtask simulate cluster",
         flags: &recovery.map(recovery::Options::flags).unwrap_or_default(),
-        bugs,
+        bugs: if recovery.is_some() { &RECOVERY_BUGS[..] } else { &CLUSTER_BUGS[..] },
         batch_seeds: limits::BATCH_SEEDS,
         work: &|seeds, bug| {
             switch(bug);
