@@ -9,6 +9,8 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
+use rustix::fs::OFlags;
+
 /// The bits of a mode that are for others than the owner.
 const OTHERS: u32 = 0o077;
 
@@ -36,9 +38,23 @@ pub fn mode_open_to_others(path: &Path) -> io::Result<Option<u32>> {
     Ok((mode & OTHERS != 0).then_some(mode))
 }
 
-/// Creates a file, or empties the one that is there.
+/// Creates a working directory with a predictable name, in a place where other users may be able to write. An existing
+/// one is reused only if it is not a link and belongs to the current user.
+pub fn create_work_dir(path: &Path) -> io::Result<()> {
+    if let Some(above) = path.parent() {
+        fs::create_dir_all(above)?;
+    }
+    let is_own = |found: fs::Metadata| found.is_dir() && found.uid() == rustix::process::geteuid().as_raw();
+    match DirBuilder::new().mode(0o700).create(path) {
+        Err(_) if fs::symlink_metadata(path).is_ok_and(is_own) => Ok(()),
+        created => created,
+    }
+}
+
+/// Creates a file, or empties the one that is there. Refuses a symbolic link, and does not wait for a FIFO.
 pub fn create_file(path: &Path) -> io::Result<File> {
-    OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)
+    let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits().cast_signed();
+    OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).custom_flags(flags).open(path)
 }
 
 #[cfg(test)]
@@ -58,5 +74,18 @@ mod tests {
         assert_eq!(mode_open_to_others(&above).unwrap(), Some(0o755), "somebody else's");
         restrict_dir(&above).unwrap();
         assert_eq!(mode_open_to_others(&above).unwrap(), None);
+    }
+
+    #[test]
+    fn planted_links_are_not_followed() {
+        let shared = tempfile::tempdir().unwrap();
+        let [victim, lock, draft] = ["victim", "lock", "draft"].map(|name| shared.path().join(name));
+        create_work_dir(&victim).unwrap();
+        fs::write(victim.join("file"), "precious").unwrap();
+        std::os::unix::fs::symlink(victim.join("file"), &lock).unwrap();
+        std::os::unix::fs::symlink(&victim, &draft).unwrap();
+        assert!(create_file(&lock).is_err() && create_work_dir(&draft).is_err());
+        create_work_dir(&victim).unwrap();
+        assert_eq!(fs::read(victim.join("file")).unwrap(), b"precious");
     }
 }

@@ -105,6 +105,10 @@ impl Directory {
         let lock = data_dir::lock(root).map_err(|error| Error::Refused(error.to_string()))?;
         for part in ["files", "backups"] {
             let path = root.join(part);
+            // Pruning would delete the files in the link's target.
+            if path.is_symlink() {
+                return Err(Error::Refused(format!("{} is a symbolic link", path.display())));
+            }
             private_files::create_dir(&path).map_err(Error::file("create", &path))?;
         }
         Ok(Self { root: root.to_owned(), _lock: lock })
@@ -382,7 +386,7 @@ impl Directory {
     pub fn image(&self, name: &str, image: &Path, scratch: &Path) -> Result<Header, Error> {
         let manifest = self.manifest(name)?;
         remove(scratch)?;
-        private_files::create_dir(scratch).map_err(Error::file("create", scratch))?;
+        private_files::create_work_dir(scratch).map_err(Error::file("create", scratch))?;
         let database = scratch.join("db-0");
         private_files::create_dir(&database).map_err(Error::file("create", &database))?;
         let made = self.assemble(&manifest, &database).and_then(|()| {

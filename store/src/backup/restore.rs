@@ -199,6 +199,7 @@ fn draft_of(data_dir: &Path) -> Result<PathBuf, Error> {
 
 /// Makes the draft's directory ours and empty.
 fn lock(draft: &Path) -> Result<fs::File, Error> {
+    crate::private_files::create_work_dir(draft).map_err(Error::file("create", draft))?;
     let lock = data_dir::lock(draft).map_err(|error| Error::Refused(error.to_string()))?;
     for entry in fs::read_dir(draft).map_err(Error::file("look into", draft))? {
         let entry = entry.map_err(Error::file("look into", draft))?;

@@ -37,7 +37,7 @@ async fn replayed(
     scratch: &Path,
 ) -> Result<Header, Error> {
     let Identity { id, cluster_id } = identity;
-    private_files::create_dir(scratch).map_err(Error::file("create", scratch))?;
+    private_files::create_work_dir(scratch).map_err(Error::file("create", scratch))?;
     engine::open(&data_dir.join(data_dir::STATE), false)?.checkpoint(&scratch.join("db-0"), b"")?;
     let engine = engine::open(scratch, false)?;
     let copy = Arc::new(Machine::open(engine.clone())?);

@@ -116,6 +116,7 @@ pub fn image(path: &Path, sum: Sum, image: &Path, scratch: &Path) -> Result<Head
     let (snapshot, digest) = open(path, sum)?;
     let mut database = Database::open(snapshot)?;
     directory::remove(scratch)?;
+    crate::private_files::create_work_dir(scratch).map_err(Error::file("create", scratch))?;
     let made = engine::open(scratch, false).map_err(Error::from).and_then(|engine| {
         read::read(&mut database, &*engine)?;
         // Tells members apart that begin with different snapshots, as far as they can be: see `restore`.
