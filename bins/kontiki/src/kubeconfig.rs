@@ -70,7 +70,7 @@ impl Kubeconfig {
         let pki = Pki::open(&layout.pki())?;
         if let (Some(node), Some(address), Some(out)) = (&self.node, self.address, &self.out) {
             for (name, text) in pki.node_files(node, address)? {
-                operations::files::write_private(&out.join(name), text.as_bytes())?;
+                operations::files::export_private(&out.join(name), text.as_bytes())?;
             }
             println!("wrote the certificates of node {node} to {}", out.display());
             return Ok(());

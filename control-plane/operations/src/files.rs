@@ -74,6 +74,35 @@ pub fn write_private(path: &Path, bytes: &[u8]) -> Result<(), FileError> {
     }
 }
 
+/// Like [`write_private`], for a path from the command line. Its directory must pass [`refuse_planted`].
+pub fn export_private(path: &Path, bytes: &[u8]) -> Result<(), FileError> {
+    if let Some(dir) = path.parent().filter(|dir| !dir.as_os_str().is_empty()) {
+        // Created first, so that it cannot be planted after the check.
+        make_dir(dir)?;
+        refuse_planted(dir)?;
+    }
+    write_private(path, bytes)
+}
+
+/// Refuses a path through a directory or link that another user has put in a shared directory, such as `/tmp`. That user would
+/// own, or could replace, the files that root writes there. The user who ran `sudo` is trusted.
+pub fn refuse_planted(path: &Path) -> Result<(), FileError> {
+    if !rustix::process::geteuid().is_root() {
+        return Ok(());
+    }
+    let sudo_user = std::env::var("SUDO_UID").ok().and_then(|id| id.parse::<u32>().ok());
+    let is_planted = |entry: &Path| {
+        let owner = fs::symlink_metadata(entry).ok()?.uid();
+        let parent = fs::metadata(entry.parent()?).ok()?;
+        Some(parent.mode() & 0o022 != 0 && owner != 0 && owner != parent.uid() && Some(owner) != sudo_user)
+    };
+    // A trailing slash would make the kernel follow a link.
+    let path: PathBuf = std::path::absolute(path).map_err(failed("resolve", path))?.components().collect();
+    let Some(planted) = path.ancestors().find(|entry| is_planted(entry) == Some(true)) else { return Ok(()) };
+    let why = "another user created it in a shared directory";
+    Err(failed("use", planted)(io::Error::new(io::ErrorKind::PermissionDenied, why)))
+}
+
 /// Writes a value as indented JSON, with [`write_private`].
 pub fn write_json(path: &Path, value: &impl serde::Serialize) -> Result<(), FileError> {
     write_private(path, &serde_json::to_vec_pretty(value).map_err(|why| failed("write", path)(why.into()))?)
@@ -120,5 +149,15 @@ mod tests {
         write_private(&path, b"key").unwrap();
         let written = fs::metadata(&path).unwrap();
         assert_eq!((written.uid(), written.mode() & 0o777), (user.as_raw(), 0o600));
+    }
+
+    #[test]
+    fn root_exports_nothing_to_a_planted_directory() {
+        let shared = tempfile::tempdir().unwrap();
+        fs::set_permissions(&shared, fs::Permissions::from_mode(0o1777)).unwrap();
+        let (dir, is_root) = (shared.path().join("keys"), rustix::process::geteuid().is_root());
+        export_private(&dir.join("first"), b"key").unwrap();
+        chown(&dir, is_root.then_some(65534), None).unwrap();
+        assert_eq!(export_private(&dir.join("second"), b"key").is_err(), is_root);
     }
 }

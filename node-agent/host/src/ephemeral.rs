@@ -71,7 +71,7 @@ struct TemporaryFile(PathBuf);
 
 impl TemporaryFile {
     fn write(path: &Path, text: &str) -> Result<Self, kontiki::FileError> {
-        operations::files::write_private(path, text.as_bytes())?;
+        operations::files::export_private(path, text.as_bytes())?;
         Ok(Self(path.to_owned()))
     }
 }

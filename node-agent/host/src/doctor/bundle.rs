@@ -68,7 +68,7 @@ pub fn write_bundle(report: &Report, file: &Path) -> Result<(), FileError> {
     }));
     let registries = node.as_ref().and_then(network::registries_file);
     let archive = pack(&texts, secrets(config, registries.as_deref())).map_err(failed("pack", file))?;
-    operations::files::write_private(file, &archive)
+    operations::files::export_private(file, &archive)
 }
 
 /// The credentials that this machine was given.

@@ -74,6 +74,7 @@ pub struct Started {
 /// Brings the cluster up and tells `progress` about each step.
 #[boxed]
 pub async fn up(request: Request, progress: &(dyn Fn(&str) + Sync)) -> Result<Started, Error> {
+    operations::files::refuse_planted(&request.data_dir)?;
     let layout = Layout::new(&request.data_dir);
     let cluster = match layout.exists() {
         true => reuse(&layout, &request, progress).await?,
@@ -248,7 +249,7 @@ fn write_kubeconfig(
     match &request.kubeconfig {
         Some(path) => {
             let path = std::path::absolute(path).unwrap_or_else(|_| path.clone());
-            state::write_private(&path, text.as_bytes())?;
+            operations::files::export_private(&path, text.as_bytes())?;
             Ok(path)
         }
         None => Ok(layout.kubeconfig()),
