@@ -39,6 +39,17 @@ pub const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
 const NODE_PREFIX: &str = "system:node:";
 const SERVICE_ACCOUNT_PREFIX: &str = "system:serviceaccount:";
 
+/// Whether a user or group name belongs to Kontiki's own components. Neither a token webhook nor a signing request can claim one.
+pub fn is_internal(name: &str) -> bool {
+    matches!(name, "system:apiserver" | "kube-apiserver-kubelet-client")
+        || ["system:kontiki:", "system:bootstrappers:kontiki:"].iter().any(|prefix| name.starts_with(prefix))
+}
+
+/// Whether a user or group name is reserved for the cluster, so that a JWT issuer cannot claim it.
+pub fn is_reserved(name: &str) -> bool {
+    is_internal(name) || name.starts_with("system:") && name != "system:authenticated"
+}
+
 /// The user of a node.
 pub fn node_user(node: &str) -> String {
     format!("{NODE_PREFIX}{node}")

@@ -155,7 +155,7 @@ impl Runtime {
         }
         let hub: Arc<dyn Objects> = match remote {
             Some(remote) => Arc::new(remote),
-            None => self.server.connect(&format!("kontiki:clusterset:{name}"), &groups_of(name)),
+            None => self.server.connect(&format!("system:kontiki:clusterset:{name}"), &groups_of(name)),
         };
         let mut plugins: Vec<Arc<dyn Plugin>> = Vec::new();
         for part in parts {

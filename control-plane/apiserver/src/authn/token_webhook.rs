@@ -108,6 +108,11 @@ impl Answer {
             extra: user.extra.unwrap_or_default(),
             ..Caller::default()
         };
+        if let Some(name) =
+            caller.groups.iter().chain([&caller.user]).find(|name| api::identity::is_internal(name))
+        {
+            return Err(Refusal::Invalid(format!("the name {name:?} is reserved for the cluster")));
+        }
         Ok((Identity { caller }.authenticated(), both))
     }
 }
@@ -125,6 +130,7 @@ mod tests {
             (json!({"authenticated": true, "user": ann, "audiences": ["vault"]}), "vault", true),
             (json!({"authenticated": true, "user": ann, "audiences": ["vault"]}), "api", false),
             (json!({"authenticated": true, "user": {}}), "api", false),
+            (json!({"authenticated": true, "user": {"username": "system:kontiki:plugin:a"}}), "api", false),
             (json!({"user": ann}), "api", false),
         ] {
             let taken = Answer::deserialize(&status).unwrap().identity(&[wanted.into()], &["api".into()]);

@@ -113,9 +113,9 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// The user `kontiki:plugin:NAME`.
+    /// The user `system:kontiki:plugin:NAME`.
     pub fn plugin(name: &str) -> Self {
-        Self { user: format!("kontiki:plugin:{name}") }
+        Self { user: format!("system:kontiki:plugin:{name}") }
     }
 
     /// Any user. It also has the rights that others have bound to it.

@@ -251,5 +251,5 @@ async fn the_administrator_of_a_namespace_gains_nothing_by_taking_the_name_of_a_
     let binding = client.get::<RoleBinding>("ns", "r:ns").await.unwrap();
     assert_eq!(binding.role_ref.kind, "ClusterRole");
     let subjects: Vec<String> = binding.subjects.unwrap().into_iter().map(|subject| subject.name).collect();
-    assert_eq!(subjects, ["kontiki:plugin:p"]);
+    assert_eq!(subjects, ["system:kontiki:plugin:p"]);
 }

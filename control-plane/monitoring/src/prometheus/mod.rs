@@ -167,7 +167,8 @@ impl Prometheus {
             }
             Route::Proxy(base) => {
                 let groups = vec!["system:masters".to_owned()];
-                let caller = Caller { user: "kontiki:monitoring".to_owned(), groups, ..Caller::default() };
+                let caller =
+                    Caller { user: "system:kontiki:monitoring".to_owned(), groups, ..Caller::default() };
                 let request = Request::get(format!("{base}{path}")).body(Bytes::new())?;
                 let answer =
                     self.0.access.request(&caller, request).await.map_err(|status| status.message)?;

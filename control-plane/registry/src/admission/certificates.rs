@@ -74,7 +74,7 @@ pub(super) fn check_revocation(request: &Request<'_>) -> Result<(), Status> {
     Ok(())
 }
 
-/// No role limits the members of that group, so it is not certified.
+/// Refuses subjects that no role limits: `system:masters` and the cluster's own components.
 fn restrict_subject(request: &Request<'_>, new: &Value) -> Result<(), Status> {
     if text(new, "/spec/signerName") != CLIENT_SIGNER {
         return Ok(());
@@ -85,6 +85,10 @@ fn restrict_subject(request: &Request<'_>, new: &Value) -> Result<(), Status> {
     if asked.subject.organizations.iter().any(|group| group == MASTERS) {
         let why = format!("use of {CLIENT_SIGNER} signer with {MASTERS} group is not allowed");
         return Err(request.forbid(&why));
+    }
+    let mut names = asked.subject.organizations.iter().chain([&asked.subject.common_name]);
+    if let Some(name) = names.find(|name| api::identity::is_internal(name)) {
+        return Err(request.forbid(&format!("the name {name:?} is reserved for the cluster")));
     }
     Ok(())
 }

@@ -195,6 +195,9 @@ impl Mapping {
         hold(&self.of_claims, "claims", &claims, "claim validation expression")?;
         let shown = json!({"username": user, "uid": uid, "groups": groups, "extra": extra});
         hold(&self.of_user, "user", &shown, "user info validation rule")?;
+        if let Some(name) = groups.iter().chain([&user]).find(|name| api::identity::is_reserved(name)) {
+            return Err(format!("oidc: the name {name:?} is reserved for the cluster"));
+        }
         let caller = Caller { user, uid, groups, extra, ..Caller::default() };
         Ok(Identity { caller }.authenticated())
     }

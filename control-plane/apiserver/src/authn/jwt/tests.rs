@@ -169,7 +169,7 @@ async fn expressions_name_users_and_refuse_them() {
             {"claim": "tenant", "requiredValue": "blue"},
             {"expression": "claims.exp - claims.iat < 86400", "message": "tokens live for a day"},
         ],
-        "userValidationRules": [{"expression": "!user.username.startsWith('system:')", "message": "reserved"}],
+        "userValidationRules": [{"expression": "!user.username.startsWith('system:')", "message": "own rule"}],
     }));
     let now = jiff::Timestamp::now().as_second();
     let claims = json!({"tenant": "blue", "roles": "a,b", "iat": now});
@@ -182,7 +182,8 @@ async fn expressions_name_users_and_refuse_them() {
     for (field, value, why) in [
         ("tenant", json!("red"), "required claim tenant value does not match"),
         ("iat", json!(1), "tokens live for a day"),
-        ("sub", json!("system:x"), "reserved"),
+        ("sub", json!("system:x"), "own rule"),
+        ("roles", json!("a,system:masters"), "reserved for the cluster"),
     ] {
         let mut claims = claims.clone();
         claims[field] = value;
