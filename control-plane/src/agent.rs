@@ -216,14 +216,20 @@ impl Agent {
             warn!("network policies are disabled: this node does not enforce them");
             enforcer.remove().await.map_err(Error::network)?;
         }
+        {
+            let (name, of, ending) = (options.name.clone(), informers.clone(), stop.clone());
+            let (client, has_own_runtime) = (Client::new(objects.clone()), pod_network.is_some());
+            spawn(&mut parts, "network settings", async move {
+                let published = peers::publish(&name, public_key.as_deref(), has_own_runtime, &client, &of);
+                ending.run_until_cancelled(Box::pin(published)).await;
+            });
+        }
         if let Some(network) = pod_network {
             let (name, of, ending) = (options.name.clone(), informers.clone(), stop.clone());
-            let (outages, client) = (outages.clone(), Client::new(objects.clone()));
+            let outages = outages.clone();
             spawn(&mut parts, "routes", async move {
-                let published = Box::pin(peers::publish_key(&name, public_key.as_deref(), &client, &of));
-                let kept = async {
-                    tokio::join!(peers::follow(&name, &network, &of), network.maintain(&outages), published)
-                };
+                let kept =
+                    async { tokio::join!(peers::follow(&name, &network, &of), network.maintain(&outages)) };
                 ending.run_until_cancelled(kept).await;
             });
         }

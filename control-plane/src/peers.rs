@@ -2,6 +2,7 @@
 
 use std::{path::Path, time::Duration};
 
+use api::identity::BUILT_IN_NETWORK;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use client::{
     Client, Informers,
@@ -9,7 +10,7 @@ use client::{
     peers::{Peers, WIREGUARD_PUBLIC_KEY},
 };
 use k8s_openapi::api::core::v1::Node;
-use network::pod::{Peer, PodNetwork};
+use network::pod::{Cni, Peer, PodNetwork, cni::Plugins};
 use operations::files::write_private;
 use tokio::time::Instant;
 use tracing::warn;
@@ -20,6 +21,8 @@ use crate::agent::{Error, Options};
 const RETRY_MIN: Duration = Duration::from_millis(200);
 /// How often routes are set although no node has changed: the kernel drops them when an interface goes down.
 const RESYNC: Duration = Duration::from_secs(30);
+/// How often to look for a CNI configuration. The API server refuses a new plugin's pod IPs for up to this long.
+const CNI_CHECK: Duration = Duration::from_secs(5);
 
 /// Keeps routes to the pods of the other nodes. Never ends.
 pub(crate) async fn follow(own: &str, network: &PodNetwork, informers: &Informers) {
@@ -68,20 +71,34 @@ pub(crate) fn make_key(file: &Path) -> Result<(), crate::FileError> {
     write_private(file, STANDARD.encode(key).as_bytes())
 }
 
-/// Keeps the public key on the Node, also when that is made anew. Never ends, unless there is no key.
-pub(crate) async fn publish_key(own: &str, key: Option<&str>, client: &Client, informers: &Informers) {
-    let Some(key) = key else { return };
+/// Keeps the WireGuard key and the label [`BUILT_IN_NETWORK`] on the Node, also when it is recreated. Never ends.
+pub(crate) async fn publish(
+    own: &str,
+    key: Option<&str>,
+    has_own_runtime: bool,
+    client: &Client,
+    informers: &Informers,
+) {
     let nodes = Peers::follow(informers);
     let mut changes = nodes.changes();
-    let patch = serde_json::json!({"metadata": {"annotations": {WIREGUARD_PUBLIC_KEY: key}}});
     loop {
-        let node = nodes.list().into_iter().find(|node| node.metadata.name.as_deref() == Some(own));
-        if node.is_some_and(|node| public_key(&node) != Some(key))
-            && let Err(why) = client.merge::<Node>("", own, &patch).await
-        {
-            warn!(error = chain(&why), "the node's WireGuard key could not be published");
+        let is_built_in = has_own_runtime && Plugins::load(&Cni::default()).is_none();
+        let mut patch =
+            serde_json::json!({"metadata": {"labels": {BUILT_IN_NETWORK: is_built_in.then_some("true")}}});
+        if let Some(key) = key {
+            patch["metadata"]["annotations"][WIREGUARD_PUBLIC_KEY] = key.into();
         }
-        _ = tokio::time::timeout(RESYNC, changes.next_batch()).await;
+        let node = nodes.list().into_iter().find(|node| node.metadata.name.as_deref() == Some(own));
+        let is_outdated = node.is_some_and(|node| {
+            node.metadata.labels.iter().any(|labels| labels.contains_key(BUILT_IN_NETWORK)) != is_built_in
+                || key.is_some() && public_key(&node) != key
+        });
+        let mut pause = CNI_CHECK;
+        if is_outdated && let Err(why) = client.merge::<Node>("", own, &patch).await {
+            warn!(error = chain(&why), "the node's network settings could not be published");
+            pause = RESYNC;
+        }
+        _ = tokio::time::timeout(pause, changes.next_batch()).await;
     }
 }
 

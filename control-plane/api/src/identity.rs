@@ -21,6 +21,8 @@ pub const SERVER_LEASE: &str = "kontiki.io/server";
 pub const LEFT_NAMESPACE: &str = "kube-node-lease";
 /// Annotation of a Node: the public key of the machine that joined under this name.
 pub const JOIN_KEY: &str = "kontiki.io/join-key";
+/// Label of a Node that uses the built-in pod network, which assigns addresses only from the Node's pod CIDRs.
+pub const BUILT_IN_NETWORK: &str = "kontiki.io/built-in-pod-network";
 /// Annotation of a Node that only reserves a name: its machine has a certificate and has not registered yet.
 pub const RESERVED: &str = "kontiki.io/reserved";
 /// Annotation of a Node, or of a server's Lease: the addresses in its serving certificates, separated by commas.

@@ -6,8 +6,8 @@ use serde_json::Value;
 
 use super::{
     AdmissionPlugin, Operation, Request, certificates, claim_resize, default_class, external_ips,
-    limit_ranger, namespace, node_restriction, own_addresses, pod_resize, pod_security, policies, priority,
-    resource_claims, runtime_class, service_account, storage_protection, taints, tolerations,
+    limit_ranger, namespace, node_restriction, own_addresses, pod_ips, pod_resize, pod_security, policies,
+    priority, resource_claims, runtime_class, service_account, storage_protection, taints, tolerations,
     topology_labels, webhooks,
 };
 use crate::Apis;
@@ -188,6 +188,7 @@ async fn restrict_node(request: &Request<'_>, object: &Value) -> Result<(), Stat
         return node_restriction::check_posted(request).await;
     }
     node_restriction::check(request, request.stores_object().then_some(object))?;
+    pod_ips::check(request, object).await?;
     node_restriction::check_registration(request).await?;
     node_restriction::check_pod_certificate(request, object).await?;
     if request.is_for("", "configmaps") && changes_nothing(request, object) {

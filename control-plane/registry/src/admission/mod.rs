@@ -54,6 +54,7 @@ mod namespace;
 mod node_restriction;
 mod own_addresses;
 mod plugin;
+mod pod_ips;
 mod pod_resize;
 pub mod pod_security;
 mod policies;

@@ -5,7 +5,9 @@ use std::{
     net::IpAddr,
 };
 
+use api::identity::BUILT_IN_NETWORK;
 use client::{ObjectKey, labels::Labels};
+use ipnet::IpNet;
 use k8s_openapi::api::{core::v1::Node, networking::v1::NetworkPolicy};
 
 use super::{
@@ -31,6 +33,13 @@ pub struct Cluster {
     /// Each address of a node, with that of its ingress proxy in the same family.
     proxies: BTreeSet<(IpAddr, IpAddr)>,
     proxy_ports: BTreeSet<(Protocol, u16)>,
+    networks: HashMap<String, NodeNetwork>,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+struct NodeNetwork {
+    is_built_in: bool,
+    pod_cidrs: Vec<IpNet>,
 }
 
 impl Cluster {
@@ -77,12 +86,19 @@ impl Cluster {
         self.pods.insert(ObjectKey::new("kube-system", "kontiki:dns"), pod);
     }
 
-    /// Lets policies name the ingress proxies of these nodes as they name an ingress controller.
+    /// Records the pod CIDRs of these nodes, and lets policies name their ingress proxies as they name an ingress controller.
     pub fn put_nodes<'a>(&mut self, nodes: impl Iterator<Item = &'a Node>) -> bool {
-        let proxies: BTreeSet<_> = nodes.flat_map(proxies_of).collect();
-        if proxies == self.proxies {
+        let (mut proxies, mut networks) = (BTreeSet::new(), HashMap::new());
+        for node in nodes {
+            proxies.extend(proxies_of(node));
+            let is_built_in = node.metadata.labels.iter().any(|labels| labels.contains_key(BUILT_IN_NETWORK));
+            let network = NodeNetwork { is_built_in, pod_cidrs: pod_cidrs(node).collect() };
+            networks.extend(node.metadata.name.clone().map(|name| (name, network)));
+        }
+        if proxies == self.proxies && networks == self.networks {
             return false;
         }
+        self.networks = networks;
         let addresses: BTreeSet<IpAddr> = proxies.iter().map(|(_, proxy)| *proxy).collect();
         for (namespace, name) in PROXY_IDENTITIES {
             let labels = [("name", name), ("instance", name), ("component", "controller")];
@@ -135,7 +151,7 @@ impl Cluster {
 
     /// The pods that have addresses, by namespace. When two pods of a node show one address, the status of one is out of
     /// date. The address is then that of the pod that arrived with it, or else of neither: nobody inherits another's rules.
-    pub fn addressed_pods(&self) -> BTreeMap<&str, Vec<&Pod>> {
+    pub fn addressed_pods(&self, own_node: &str) -> BTreeMap<&str, Vec<&Pod>> {
         let mut claims: HashMap<(&str, IpAddr), usize> = HashMap::new();
         for pod in self.pods.values() {
             for address in &pod.addresses {
@@ -145,11 +161,24 @@ impl Cluster {
         let mut pods: BTreeMap<&str, Vec<&Pod>> = BTreeMap::new();
         for (key, pod) in self.pods.iter().filter(|(_, pod)| !pod.addresses.is_empty()) {
             let is_alone = pod.addresses.iter().all(|address| claims[&(pod.node.as_str(), *address)] == 1);
-            if is_alone || self.arrived.contains(key) {
+            if is_alone && self.is_plausible(pod, own_node) || self.arrived.contains(key) {
                 pods.entry(&key.namespace).or_default().push(pod);
             }
         }
         pods
+    }
+
+    /// The built-in network routes only its pod CIDRs to another node, so any other address that the node reports is not its pod's.
+    /// This depends on our own label, which the other node cannot change.
+    fn is_plausible(&self, pod: &Pod, own_node: &str) -> bool {
+        let is_built_in = self.networks.get(own_node).is_some_and(|own| own.is_built_in);
+        // The stand-ins for DNS and the ingress proxy have no UID.
+        if !is_built_in || pod.node == own_node || pod.uid.is_none() {
+            return true;
+        }
+        self.networks.get(&pod.node).is_some_and(|network| {
+            pod.addresses.iter().all(|address| network.pod_cidrs.iter().any(|cidr| cidr.contains(address)))
+        })
     }
 
     /// Names and labels of the namespaces.
@@ -172,9 +201,13 @@ impl Cluster {
     }
 }
 
-fn proxies_of(node: &Node) -> Vec<(IpAddr, IpAddr)> {
+fn pod_cidrs(node: &Node) -> impl Iterator<Item = IpNet> {
     let cidrs = node.spec.iter().flat_map(|spec| spec.pod_cidrs.iter().flatten().chain(&spec.pod_cidr));
-    let proxies = cidrs.filter_map(|cidr| cidr.parse().ok()).map(|cidr| IngressProxy::address(&cidr));
+    cidrs.filter_map(|cidr| cidr.parse().ok())
+}
+
+fn proxies_of(node: &Node) -> Vec<(IpAddr, IpAddr)> {
+    let proxies = pod_cidrs(node).map(|cidr| IngressProxy::address(&cidr));
     let all = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
     let own: Vec<IpAddr> =
         all.filter(|one| one.type_ == "InternalIP").filter_map(|one| one.address.parse().ok()).collect();

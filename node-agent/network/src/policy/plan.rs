@@ -26,7 +26,7 @@ pub fn plan(cluster: &Cluster, node: &str) -> RuleSet {
     if !cluster.has_policies() {
         return RuleSet::default();
     }
-    let pods = cluster.addressed_pods();
+    let pods = cluster.addressed_pods(node);
     let mut plan =
         RuleSet { is_enforced: true, proxy_ports: cluster.proxy_ports().clone(), ..RuleSet::default() };
     for (namespace, all) in &pods {

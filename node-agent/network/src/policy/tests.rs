@@ -635,3 +635,23 @@ async fn the_kernel_judges_packets_between_pods() {
         "a pod that is not known is closed"
     );
 }
+
+#[test]
+fn the_built_in_network_ignores_addresses_outside_the_reporting_nodes_cidr() {
+    let built_in = json!({api::identity::BUILT_IN_NETWORK: "true"});
+    for (labels, ip, counts) in
+        [(&built_in, "10.0.2.9", true), (&built_in, "192.0.2.1", false), (&json!({}), "192.0.2.1", true)]
+    {
+        let nodes = json!([
+            {"metadata": {"name": "n1", "labels": labels}},
+            {"metadata": {"name": "n2"}, "spec": {"podCIDR": "10.0.2.0/24"}},
+        ]);
+        let nodes: Vec<k8s_openapi::api::core::v1::Node> = serde_json::from_value(nodes).unwrap();
+        let mut pod = manifest("x", "a", &json!({"node": "n2", "ips": [ip]}));
+        pod["metadata"]["uid"] = json!("u");
+        let mut cluster = Cluster::default();
+        cluster.put_nodes(nodes.iter());
+        cluster.put_pod(&ObjectKey::new("x", "a"), Some(&serde_json::from_value(pod).unwrap()));
+        assert_eq!(cluster.addressed_pods("n1").contains_key("x"), counts, "{labels} {ip}");
+    }
+}
