@@ -19,6 +19,8 @@ pub const SERVER_TOKENS: &str = "system:bootstrappers:kontiki:servers";
 pub const SERVER_LEASE: &str = "kontiki.io/server";
 /// Namespace in which a ConfigMap with the name of a node records that it has left.
 pub const LEFT_NAMESPACE: &str = "kube-node-lease";
+/// Label that makes such a ConfigMap a record even if it has data.
+pub const LEFT_LABEL: &str = "kontiki.io/left";
 /// Annotation of a Node: the public key of the machine that joined under this name.
 pub const JOIN_KEY: &str = "kontiki.io/join-key";
 /// Label of a Node that uses the built-in pod network, which assigns addresses only from the Node's pod CIDRs.

@@ -25,6 +25,7 @@ pub mod pattern;
 pub mod pem;
 pub mod percent;
 pub mod pointer;
+pub mod protected;
 pub mod protobuf;
 pub mod quantity;
 pub mod quota;

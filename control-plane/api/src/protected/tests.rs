@@ -1,0 +1,102 @@
+use serde_json::json;
+
+use super::*;
+
+const ADD_ON: &str = "system:serviceaccount:kube-system:add-on";
+const COLLECTOR: &str = "system:serviceaccount:kube-system:generic-garbage-collector";
+
+/// A user whose name is also their only permission.
+struct User(&'static str, Vec<String>);
+
+impl Requester for User {
+    fn name(&self) -> &str {
+        self.0
+    }
+
+    fn groups(&self) -> &[String] {
+        &self.1
+    }
+
+    fn may(&self, verb: &str, _: &str, resource: &str, name: &str) -> bool {
+        self.0 == format!("{verb} {resource} {name}")
+    }
+}
+
+fn example(row: &Row) -> Value {
+    let name = if row.name.is_empty() { "x".to_owned() } else { row.name.replace('*', "x") };
+    json!({"kind": row.kind, "metadata": {"namespace": row.namespace.replace('*', "x"), "name": name}})
+}
+
+fn patched(object: &Value, patch: &Value) -> Value {
+    let mut object = object.clone();
+    json_patch::merge(&mut object, patch);
+    object
+}
+
+fn allows(user: &'static str, row: &Row, old: Option<&Value>, new: Option<&Value>) -> bool {
+    let user = User(user, vec![identity::NODES.to_owned()]);
+    forbidding_row(&user, (row.group, row.resource), old, new).is_none()
+}
+
+#[test]
+fn each_object_is_accepted_by_its_own_row_alone() {
+    for row in TABLE {
+        let accepting = TABLE.iter().filter(|other| other.accept(Arc::new(example(row))).is_some());
+        assert_eq!(accepting.map(|row| row.id).collect::<Vec<_>>(), [row.id]);
+        assert_eq!(secret_resources().any(|secret| secret == (row.group, row.resource)), row.is_secret);
+    }
+}
+
+#[test]
+fn other_users_can_only_rewrite_an_object_unchanged() {
+    for row in TABLE.iter().filter(|row| !row.writers.contains(&Writer::Authorized)) {
+        let old = example(row);
+        let update = |patch| allows(ADD_ON, row, Some(&old), Some(&patched(&old, &patch)));
+        assert!(update(json!({"metadata": {"managedFields": []}})), "{}", row.id);
+        assert!(!allows(ADD_ON, row, None, Some(&old)), "{}", row.id);
+        assert!(!update(json!({"data": {"a": "b"}})) && !update(json!({"immutable": true})), "{}", row.id);
+        assert_eq!(update(json!({"metadata": {"ownerReferences": [{}]}})), row.is_republished, "{}", row.id);
+        assert_eq!(allows(ADD_ON, row, Some(&old), None), row.is_republished, "{}", row.id);
+    }
+}
+
+#[test]
+fn a_writer_of_one_row_cannot_label_its_object_into_another() {
+    let plain = example(&SCHEDULER_ELECTION);
+    let labeled = patched(&plain, &json!({"metadata": {"labels": {identity::SERVER_LEASE: "true"}}}));
+    assert!(!allows("system:kube-scheduler", &SERVERS, Some(&plain), Some(&labeled)));
+    assert!(!allows("system:kube-scheduler", &SERVERS, Some(&labeled), Some(&plain)));
+}
+
+#[test]
+fn writers_are_confined_to_their_rows() {
+    for (user, row, expected) in [
+        ("system:node:x", &HEARTBEATS, true),
+        ("system:node:y", &HEARTBEATS, false),
+        ("patch nodes/status x", &HEARTBEATS, true),
+        ("delete nodes x", &DEPARTED_NODES, true),
+        ("delete nodes y", &DEPARTED_NODES, false),
+        ("write protecteddata dns", &DNS, true),
+        ("write protecteddata dns", &CLUSTER_CA, false),
+        ("system:kube-scheduler", &SCHEDULER_ELECTION, true),
+        ("system:kube-scheduler", &CONTROLLER_ELECTION, false),
+        ("system:kube-controller-manager", &CONTROLLER_ELECTION, true),
+        ("system:serviceaccount:kube-system:root-ca-cert-publisher", &ROOT_CA, true),
+        ("system:serviceaccount:shop:root-ca-cert-publisher", &ROOT_CA, false),
+        ("system:kontiki:plugin:clusterset-network", &REMOTE_NODES, true),
+        ("system:kontiki:plugin:clusterset-placement", &REMOTE_NODES, false),
+        ("system:kontiki:plugin:clusterset-placement", &MEMBERSHIP, false),
+    ] {
+        assert_eq!(allows(user, row, None, Some(&example(row))), expected, "{user} {}", row.id);
+    }
+}
+
+#[test]
+fn the_garbage_collector_only_follows_owners() {
+    let plain = example(&DNS);
+    let owned = patched(&plain, &json!({"metadata": {"ownerReferences": [{}]}}));
+    assert!(allows(COLLECTOR, &DNS, Some(&owned), None));
+    assert!(allows(COLLECTOR, &DNS, Some(&owned), Some(&plain)));
+    assert!(!allows(COLLECTOR, &DNS, Some(&plain), None));
+    assert!(!allows(COLLECTOR, &DNS, Some(&owned), Some(&patched(&owned, &json!({"data": {"a": "b"}})))));
+}
