@@ -491,6 +491,41 @@ async fn a_member_that_lost_its_disk_takes_no_part_under_its_old_id() {
     assert_eq!(cluster.commands(4), [command(0), command(1)]);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_founder_that_was_reverted_to_before_others_joined_stops() {
+    let mut cluster = Cluster::new(1).await;
+    let (data, image) = (cluster.data_dir(1), cluster.data_dir(1).with_extension("image"));
+    cluster.handle(1).propose(command(0)).await.unwrap();
+    cluster.kill(1).await;
+    assert!(std::process::Command::new("cp").arg("-a").args([&data, &image]).status().unwrap().success());
+    cluster.start(1).await;
+    cluster.handle(1).propose(command(1)).await.unwrap();
+    for id in 2..=3 {
+        let member = cluster.prepare(id).await;
+        cluster.handle(1).add_learner(MemberId(id), member).await.unwrap();
+        cluster.handle(1).promote(MemberId(id)).await.unwrap();
+    }
+    cluster.kill(1).await;
+    let leader = cluster.leader().await;
+    cluster.wipe(1);
+    std::fs::rename(image, data).unwrap();
+    cluster.start(1).await;
+    let ended = cluster.wait_end(1).await.unwrap_err().to_string();
+    assert!(ended.contains("reverted"), "{ended}");
+    cluster.handle(leader).propose(command(2)).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_candidate_that_never_took_part_does_not_stop_a_sole_voter() {
+    let mut cluster = Cluster::new(1).await;
+    cluster.prepare(2).await;
+    cluster.handle(2).initialize(cluster.members(2)).await.unwrap();
+    let met = cluster.data_dir(1).join("log/incarnations");
+    support::wait_for("its ballot", || std::fs::read_to_string(&met).is_ok_and(|met| met.starts_with("2 ")))
+        .await;
+    cluster.handle(1).propose(command(0)).await.unwrap();
+}
+
 /// From the loss of a leader to the first write through another member: `cargo test -p kontiki-raft --test
 /// cluster takes -- --ignored --nocapture`.
 #[tokio::test(flavor = "multi_thread")]

@@ -42,6 +42,18 @@ pub(crate) struct Inbound {
 
 #[tonic::async_trait]
 impl PeerHandler for Inbound {
+    fn is_sole_voter_without(&self, peer: MemberId) -> bool {
+        let status = self.group.status();
+        let voters = status.members.iter().filter(|(_, (_, votes))| *votes).map(|(id, _)| *id);
+        voters.eq([status.id]) && !status.members.contains_key(&peer)
+    }
+
+    fn has_followed_leader(&self, ballot: &Bytes) -> bool {
+        // Every founder writes the entry at index 0 itself.
+        codec::decode_owned(ballot)
+            .is_ok_and(|ballot: record::Ballot| ballot.last.is_some_and(|last| last.index > 0))
+    }
+
     fn append(&self, from: MemberId, frames: Frames) -> Frames {
         let group = Arc::clone(&self.group);
         let raft = &self.group.consensus.raft;

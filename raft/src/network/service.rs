@@ -38,6 +38,10 @@ pub(crate) type Chunks = BoxStream<'static, Result<SnapshotChunk, Status>>;
 /// Answers the calls of peers. It knows what the messages mean, which this module must not know.
 #[tonic::async_trait]
 pub(crate) trait PeerHandler: Send + Sync + 'static {
+    /// Whether this member is its group's only voter, and `peer` is not a learner in it.
+    fn is_sole_voter_without(&self, peer: MemberId) -> bool;
+    /// Whether the candidate that sent this ballot has entries from an elected leader.
+    fn has_followed_leader(&self, ballot: &Bytes) -> bool;
     /// Answers a stream of AppendEntries, in order.
     fn append(&self, from: MemberId, frames: Frames) -> Frames;
     /// Answers a candidate that asks for a vote.
@@ -75,8 +79,24 @@ impl Service {
 
     /// Checks a call, and returns the caller and its metrics.
     fn admit<T>(&self, request: &Request<T>) -> Result<(MemberId, Arc<PeerMetrics>), Status> {
+        self.admit_caller(request, true)
+    }
+
+    /// Ballots are the only calls of a member that has never known a leader, such as one that was removed before its first start.
+    fn admit_candidate(&self, request: &Request<Frame>) -> Result<(MemberId, Arc<PeerMetrics>), Status> {
+        self.admit_caller(request, self.handler.has_followed_leader(&request.get_ref().payload))
+    }
+
+    fn admit_caller<T>(
+        &self,
+        request: &Request<T>,
+        has_taken_part: bool,
+    ) -> Result<(MemberId, Arc<PeerMetrics>), Status> {
         let admitted = self.identity.admit(request.metadata());
         let admitted = admitted.and_then(|from| {
+            if has_taken_part {
+                self.check_reverted(from)?;
+            }
             let met = super::identity::check_incarnations(request.metadata(), from, &self.incarnations);
             met.map(|()| from).map_err(|wrong| self.refuse(wrong))
         });
@@ -84,6 +104,17 @@ impl Service {
             tracing::warn!(reason = status.message(), "refused a call of a peer");
         });
         admitted.map(|from| (from, self.metrics.peer(from)))
+    }
+
+    /// No member can join without the sole voter, so a call from an unknown one proves that the voter's disk was reverted. It
+    /// must stop (S7): it is a quorum by itself, and may already have committed entries that conflict with the group's.
+    fn check_reverted(&self, from: MemberId) -> Result<(), Status> {
+        if self.incarnations.has_met(from) || !self.handler.is_sole_voter_without(from) {
+            return Ok(());
+        }
+        let detail = format!("the data was reverted to a state from before member {from} joined");
+        self.failure.report(&Error::damaged("joining the group", detail.clone()));
+        Err(Status::permission_denied(detail))
     }
 
     /// Refuses a caller that lost its data. If others say that this member did, it stops (S7).
@@ -143,13 +174,13 @@ impl Peer for Service {
     }
 
     async fn vote(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
-        let (_, from) = self.admit(&request)?;
+        let (_, from) = self.admit_candidate(&request)?;
         let voted = self.handler.vote(received(request, &from)).await;
         voted.map(|voted| self.with_incarnation(answer(voted, &from)))
     }
 
     async fn pre_vote(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
-        let (_, from) = self.admit(&request)?;
+        let (_, from) = self.admit_candidate(&request)?;
         let voted = self.handler.pre_vote(received(request, &from)).await;
         voted.map(|voted| self.with_incarnation(answer(voted, &from)))
     }

@@ -497,9 +497,13 @@ impl Cluster {
         wait_for("the end of a member", || Arc::strong_count(&machine) == 1).await;
     }
 
+    pub fn data_dir(&self, id: u64) -> std::path::PathBuf {
+        self.directory.path().join(id.to_string())
+    }
+
     /// Everything a member that does not run had is lost.
     pub fn wipe(&mut self, id: u64) {
-        std::fs::remove_dir_all(self.directory.path().join(id.to_string())).unwrap();
+        std::fs::remove_dir_all(self.data_dir(id)).unwrap();
         self.machines.insert(id, Arc::default());
     }
 
