@@ -45,7 +45,7 @@ pub async fn serve(server: &Readiness, context: &Context) -> Response {
     let verbose = context.query.get("verbose").is_some();
     // Liveness probes have a second to get their answer, and must not wait for the store.
     if endpoint == "livez" && matches!(single, "" | "ping") && !verbose {
-        return reply::text(200, "ok");
+        return alive(jiff::Timestamp::now());
     }
     let mut checks = checks(server, endpoint).await;
     if !single.is_empty() {
@@ -63,6 +63,15 @@ pub async fn serve(server: &Readiness, context: &Context) -> Response {
         return reply::text(200, "ok");
     }
     verdict(endpoint, &checks)
+}
+
+/// `kontiki doctor` compares clocks by the `Date` header. The one that hyper caches stands still after the clock is set back.
+fn alive(now: jiff::Timestamp) -> Response {
+    let mut response = reply::text(200, "ok");
+    if let Ok(date) = http::HeaderValue::try_from(now.strftime("%a, %d %b %Y %H:%M:%S GMT").to_string()) {
+        response.headers_mut().insert(http::header::DATE, date);
+    }
+    response
 }
 
 fn verdict(endpoint: &str, checks: &[(&str, bool)]) -> Response {
@@ -125,4 +134,15 @@ async fn checks(server: &Readiness, endpoint: &str) -> Vec<(&'static str, bool)>
         checks.extend(shared.map(|is_open| ("shared-port", is_open.load(Ordering::Relaxed))));
     }
     checks
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn liveness_has_its_own_date_header() {
+        assert_eq!(
+            super::alive(jiff::Timestamp::UNIX_EPOCH).headers()["date"],
+            "Thu, 01 Jan 1970 00:00:00 GMT"
+        );
+    }
 }
