@@ -1,5 +1,5 @@
-# Sourced by life.sh and emulated.sh: a group of machines that ends with the script, the book's commands, and waiting.
-# The script defines `on MACHINE COMMAND`, which runs a line of shell there as root, and `machines`, which lists those that run.
+# Sourced by life.sh, recovery.sh and emulated.sh: a group of machines that ends with the script, the book's commands, and waiting.
+# The script may redefine `on MACHINE COMMAND`, which runs a line of shell there as root, and `machines`, which lists those that run.
 # It may define `describe`, which prints more about a failure.
 set -Eeuo pipefail
 shopt -s inherit_errexit nullglob
@@ -10,6 +10,10 @@ kubectl=$(realpath -e "$(PATH=${KONTIKI_PEERS:-}:$PATH type -P kubectl)")
 export KONTIKI_PEERS=${kubectl%/*}
 # How long a condition may take to come true, in seconds.
 patience=${PATIENCE:-120}
+
+on() { "$machine" run "$1" timeout $((4 * patience)) bash -euo pipefail -c "$2"; }
+machines() { for name in "$MACHINES"/*/pid; do basename "${name%/pid}"; done; }
+address() { cat "$MACHINES/$1/address"; }
 
 say() { TZ=UTC printf '[%(%T)T %3d s] %s\n' -1 $SECONDS "$*" >&2; }
 
@@ -59,8 +63,21 @@ book() {
 	grep -xE -- "${template//%/[^ ]+}" <(book_commands) >/dev/null || echo "$template" >>"$MACHINES/not-in-book"
 	# shellcheck disable=SC2059
 	printf -v command "${template//%/%s}" "$@"
+	as_operator "$name" "$command"
+}
+
+# MACHINE COMMAND: logs a command and runs it as a user who is not root.
+as_operator() {
+	local name=$1 command=$2
 	say "$name\$ $(sed -E 's/--token [^ ]+/--token .../' <<<"$command")"
 	on "$name" "cd ~operator && runuser -u operator -- bash -euo pipefail -c $(printf %q "$command")"
+}
+
+# VERSION: prints the path of a binary that works like the one under test and has another checksum.
+release() {
+	cat "$KONTIKI" - <<<"$1" >"$MACHINES/shared/kontiki-$1"
+	chmod 755 "$MACHINES/shared/kontiki-$1"
+	echo "/shared/kontiki-$1"
 }
 
 # SECONDS: starts the group.

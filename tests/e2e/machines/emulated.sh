@@ -18,7 +18,6 @@ on() {
 	if [ "$1" = v1 ]; then "$vm" run v1 bash -euo pipefail -c "$2"; else "$machine" run "$1" bash -euo pipefail -c "$2"; fi
 }
 machines() { for name in "$MACHINES"/*/{pid,qemu}; do basename "${name%/*}"; done; }
-address() { cat "$MACHINES/$1/address"; }
 k() { "$machine" run "${server:-s1}" kubectl --kubeconfig /etc/kontiki/kubeconfig "$@"; }
 is_ready() { k wait --for condition=Ready --timeout "${patience}s" "$@" >/dev/null; }
 field() { k get "$1" --output "jsonpath={$2}"; }

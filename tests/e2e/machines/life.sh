@@ -15,10 +15,6 @@ servers=(s1 s2 s3)
 lost=none
 s3_endpoint=http://192.168.50.1:8333
 
-on() { "$machine" run "$1" timeout $((4 * patience)) bash -euo pipefail -c "$2"; }
-machines() { for name in "$MACHINES"/*/pid; do basename "${name%/pid}"; done; }
-address() { cat "$MACHINES/$1/address"; }
-
 # kubectl on the first server, or on $server, with the kubeconfig that `install` gave to the user.
 k() { "$machine" run "${server:-${servers[0]}}" setpriv --reuid operator env HOME=/home/operator kubectl --request-timeout 20s "$@"; }
 
@@ -136,13 +132,6 @@ chapter_install() {
 	processes >"$MACHINES/processes"
 	(($(wc -l <"$MACHINES/processes") == 4)) || fail "some of the processes that serve were not found: $(processes)"
 	installed=/host$KONTIKI
-}
-
-# VERSION: prints the path of a binary that works like the one under test and has another checksum.
-release() {
-	cat "$KONTIKI" - <<<"$1" >"$MACHINES/shared/kontiki-$1"
-	chmod 755 "$MACHINES/shared/kontiki-$1"
-	echo "/shared/kontiki-$1"
 }
 
 expect_phase() {

@@ -9,12 +9,14 @@
 #   machine.sh lan COMMAND...        runs a command of the host on the LAN, at 192.168.50.1; it ends with the group
 #   machine.sh address NAME ADDRESS  changes the address of a running machine within its network
 #   machine.sh cut NAME              cuts the power; `start` boots the same disk again. It is in memory, so no write is lost
+#   machine.sh copy FROM TO          copies the disk of a machine to another, which may be new. Both must be off
 #   machine.sh destroy NAME          cuts the power and deletes the disk
 #   machine.sh down                  ends the group and deletes its directory
 #
 # A machine sees the host's files read-only in /host, and $MACHINES/shared in /shared. It has the kubectl of $KONTIKI_PEERS, and a user `operator`
 # who may use sudo. A registry on the LAN has the image `tools:1`, with busybox, redis-server, redis-cli, socat and jq.
 # With MACHINES_PACKAGES=PACKAGE,... `up` takes the root that has these too.
+# `start` waits up to MACHINES_BOOT_S seconds (60) for the machine's services.
 # The kernel is the host's: the clock, modules and sysctls outside net.* cannot be changed.
 set -euo pipefail
 self=$(realpath "$0")
@@ -203,7 +205,12 @@ cmd_start() {
 	"$self" lan setsid --fork "$self" power "$name" </dev/null >"$disk/log" 2>&1
 	await "$name to boot (see $disk/log)" test -e "$disk/pid"
 	await "systemd on $name (see $disk/log)" test -S "/proc/$(<"$disk/pid")/root/run/systemd/private"
-	"$self" run "$name" timeout 60 systemctl is-system-running --wait >/dev/null || "$self" run "$name" systemctl --failed >&2
+	"$self" run "$name" timeout "${MACHINES_BOOT_S:-60}" systemctl is-system-running --wait >/dev/null || "$self" run "$name" systemctl --failed >&2
+}
+
+# NAME: a file system of its own, or a node would evict its pods when the host's disk fills up.
+cmd_disk() {
+	mountpoint -q "$group/$1/files" || mount --mkdir -t tmpfs -o size=4G,mode=755 tmpfs "$group/$1/files"
 }
 
 # NAME: connects a machine, runs it, and cleans up after it.
@@ -220,8 +227,7 @@ cmd_power() {
 		address add $address/24 dev eth0
 		route add default via ${address%.*}.1
 	END
-	# A file system of its own, or a node would evict its pods when the host's disk fills up.
-	mountpoint -q "$disk/files" || mount -t tmpfs -o size=4G,mode=755 tmpfs "$disk/files"
+	cmd_disk "$name"
 	mkdir -p "$disk"/files/{upper,work}
 	create_cgroup "$cgroup/$name"
 	(
@@ -309,13 +315,20 @@ cmd_cut() {
 	await "$1 to stop" test ! -e "$group/$1/pid"
 }
 
+cmd_copy() {
+	[ ! -e "$group/$1/pid" ] && [ ! -e "$group/$2/pid" ] || fail "$1 or $2 is running"
+	"$self" lan "$self" disk "$2"
+	"$self" lan rm -rf "$group/$2"/files/{upper,work,lib}
+	"$self" lan cp -a "$group/$1"/files/{upper,lib} "$group/$2/files"
+}
+
 cmd_destroy() {
 	cmd_cut "$1"
 	"$self" lan umount --lazy "$group/$1/files"
 	rm -rf --one-file-system "${group:?}/${1:?}"
 }
 
-declare -F "cmd_${1:-}" >/dev/null || fail "usage:$(sed -n '4,13s/^#//p' "$self")"
+declare -F "cmd_${1:-}" >/dev/null || fail "usage:$(sed -n '4,14s/^#//p' "$self")"
 if [ "$1" != root ] && [ "$1" != bootstrap ]; then
 	group=$(realpath -m "${MACHINES:?name the directory of the group}")
 	export MACHINES=$group

@@ -23,6 +23,8 @@ mod hosts;
 #[cfg(test)]
 mod local_cluster;
 #[cfg(test)]
+mod recovery_page;
+#[cfg(test)]
 mod refusals;
 #[cfg(test)]
 mod scripts;

@@ -20,6 +20,14 @@ fn a_cluster_is_installed_upgraded_repaired_restored_and_removed() -> anyhow::Re
     run(&mut Command::new(source("machines/life.sh")))
 }
 
+#[test]
+fn the_disaster_recovery_page_recovers_from_every_symptom() -> anyhow::Result<()> {
+    if missing(&[Root, Kubectl, Program("mmdebstrap"), Program("cc")]) {
+        return Ok(());
+    }
+    run(Command::new(source("machines/recovery.sh")).env_remove("SEED"))
+}
+
 /// The directory in the variable `SHOTS` gets a screenshot of every view.
 #[test]
 fn the_console_passes_its_checks_and_its_story_in_a_browser() -> anyhow::Result<()> {
