@@ -1,10 +1,11 @@
 //! `cargo xtask soak`: what `make test` tries with a few seeds, tried with others for as long as one likes.
 
+use std::process::Command;
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::ensure;
 
-use crate::cargo::passes_with;
+use crate::cargo::{cargo, passes_with, target_directory};
 use crate::machine::{has, is_root};
 use crate::program::{self, CHAOS, ETCD, FAULTS, SIMULATE, SIMULATE_CLUSTER};
 
@@ -42,6 +43,15 @@ const PARTS: &[Part] = &[
         minutes: 5,
         lacks: || None,
         run: |seed| program::run(&SIMULATE_CLUSTER, &["--seeds", "200", "--seed", seed]),
+    },
+    Part {
+        name: "recovery commands on machines with systemd",
+        minutes: 15,
+        lacks: || {
+            let tool = ["mmdebstrap", "kubectl"].into_iter().find(|tool| !has(&[tool]));
+            tool.or((!is_root()).then_some("root"))
+        },
+        run: recovery_commands,
     },
     Part {
         name: "faults in real processes",
@@ -117,6 +127,16 @@ fn is_possible(part: &Part) -> bool {
     let lacks = (part.lacks)();
     lacks.iter().for_each(|what| println!("left out without {what}: {}", part.name));
     lacks.is_none()
+}
+
+/// Runs a random sequence of disasters and recoveries on one cluster.
+fn recovery_commands(seed: &str) -> anyhow::Result<()> {
+    cargo(&["build", "--release", "--package", "kontiki-cli"])?;
+    let xtask = std::env::var("CARGO_MANIFEST_DIR")?;
+    let mut script = Command::new(format!("{xtask}/../../tests/e2e/machines/recovery.sh"));
+    script.env("KONTIKI", target_directory()?.join("release/kontiki")).env("SEED", seed);
+    ensure!(script.status()?.success(), "see above");
+    Ok(())
 }
 
 /// Runs tests of some packages; the profile `soak` in `.config/nextest.toml` says which.
