@@ -9,7 +9,7 @@
 //! ```
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs::{self, File},
     io,
     path::{Component, Path, PathBuf},
@@ -64,6 +64,8 @@ pub struct Archive {
     /// Its keys and configuration.
     pub manifest: Manifest,
     reader: archive::Reader,
+    /// The peer URLs of the servers that may still run.
+    pub(super) old_servers: Vec<String>,
     are_servers_off: bool,
 }
 
@@ -86,7 +88,12 @@ impl Archive {
     /// Reads the beginning of an archive.
     pub fn open(location: &Location, name: &str, key: &Key) -> Result<Self, Error> {
         let (reader, manifest) = archive::Reader::open(location.read(name)?, key)?;
-        Ok(Self { manifest, reader, are_servers_off: false })
+        let mut old_servers = BTreeSet::from_iter(manifest.peer_urls.iter().cloned());
+        match later_servers(location, name, key) {
+            Ok(later) => old_servers.extend(later),
+            Err(why) => warn!(error = chain(&why), "cannot look for servers that joined after the backup"),
+        }
+        Ok(Self { manifest, reader, old_servers: old_servers.into_iter().collect(), are_servers_off: false })
     }
 
     /// Refuses while an old server runs or may run. `force` overrides only the doubt. A silent address takes a minute.
@@ -106,7 +113,7 @@ impl Archive {
     /// Like [`check_old_servers`](Self::check_old_servers), over another network.
     #[boxed(?Send)]
     pub async fn check_old_servers_with(&mut self, dialer: &Dialer, force: bool) -> Result<(), Error> {
-        check_all_off(&self.manifest.peer_urls, dialer, force).await?;
+        check_all_off(&self.old_servers, dialer, force).await?;
         self.are_servers_off = true;
         Ok(())
     }
@@ -218,6 +225,17 @@ pub fn check_quorum_is_lost(data_dir: &Path, force: bool) -> Result<(), Error> {
     }
     outcomes.retain(|(url, _)| *url != own_url);
     check_conclusive(outcomes, force)
+}
+
+/// The peer URLs in the readable backups of a location that are at least as recent as `name`.
+fn later_servers(location: &Location, name: &str, key: &Key) -> Result<Vec<String>, Error> {
+    let head = |name: &str| archive::head(location.read(name)?, key);
+    let revision = head(name)?.1.revision;
+    let entries = location.list()?.into_iter().filter(|entry| entry.is_for(key));
+    let later = entries
+        .filter_map(|entry| head(&entry.name).ok())
+        .filter(|(_, snapshot)| snapshot.revision >= revision);
+    Ok(later.flat_map(|(manifest, _)| manifest.peer_urls).collect())
 }
 
 /// Refuses unless all members are off. A restored server would supersede them, although their data is newer.

@@ -178,3 +178,23 @@ async fn only_a_backup_whose_objects_decrypt_is_kept_or_chosen() {
     assert!(good.location.ends_with(&name));
     assert_eq!(verified.join_tokens, ["abcdef"]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_probes_the_servers_of_later_backups_too() {
+    let scratch = tempfile::tempdir().unwrap();
+    let dir = scratch.path();
+    crate::lineage::create(dir).unwrap();
+    let server = start(dir, "old").await.unwrap();
+    let before = now(dir).await.unwrap();
+    let raft = server.store().unwrap().raft().clone();
+    let (mut member, _) = raft.status().members.into_values().next().unwrap();
+    (member.name, member.peer_url) = ("later".to_owned(), "https://127.0.0.1:1".to_owned());
+    raft.add_learner(store::raft::MemberId(7), member.clone()).await.unwrap();
+    now(dir).await.unwrap();
+    server.stop().await.unwrap();
+
+    let (location, name) = Location::of_archive(&before.location, &Options::default()).unwrap();
+    let archive =
+        Archive::open(&location, &name.unwrap(), &Key::of_cluster(&dir.join("pki")).unwrap()).unwrap();
+    assert!(archive.old_servers.contains(&member.peer_url));
+}
