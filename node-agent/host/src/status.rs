@@ -178,7 +178,8 @@ fn local_process(role: Role, dir: &Path) -> Process {
 
 /// How long ago a backup was made, such as `3h12m ago`.
 pub fn age(made: &backup::Made) -> String {
-    let minutes = now_unix_ms().saturating_sub(made.unix_ms) / 60_000;
+    let Some(age_ms) = made.age_ms(now_unix_ms()) else { return "before the clock was set back".to_owned() };
+    let minutes = age_ms / 60_000;
     format!("{}h{:02}m ago", minutes / 60, minutes % 60)
 }
 

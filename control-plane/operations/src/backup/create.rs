@@ -56,6 +56,10 @@ impl Job {
         Ok(Made { location, unix_ms: now.as_millisecond().max(0) as u64, revision, bytes })
     }
 
+    pub(super) fn peer_urls(&self) -> Vec<String> {
+        self.store.raft().status().members.into_values().map(|(member, _)| member.peer_url).collect()
+    }
+
     /// Returns the size of the archive.
     fn write(&self, location: &Location, entry: &Entry, key: &Key) -> Result<u64, Error> {
         let (keys, files) = (self.keys()?, self.files()?);
@@ -71,8 +75,7 @@ impl Job {
             return Err(Error::KeysChanged);
         }
         let version = env!("CARGO_PKG_VERSION").to_owned();
-        let members = self.store.raft().status().members;
-        let peer_urls = members.into_values().map(|(member, _)| member.peer_url).collect();
+        let peer_urls = self.peer_urls();
         let lineage = crate::lineage::of(&self.data_dir);
         let manifest = Manifest { version, lineage, source: self.source.clone(), peer_urls, keys, files };
         let manifest = serde_json::to_vec(&manifest);

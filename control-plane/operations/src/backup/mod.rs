@@ -129,6 +129,14 @@ pub struct Made {
     pub bytes: u64,
 }
 
+impl Made {
+    /// Its age in milliseconds, or `None` if it is dated more than a minute in the future, because the clock was set back.
+    pub fn age_ms(&self, now_unix_ms: u64) -> Option<u64> {
+        (self.unix_ms <= now_unix_ms.saturating_add(60_000))
+            .then_some(now_unix_ms.saturating_sub(self.unix_ms))
+    }
+}
+
 /// How the backups of a server are doing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
@@ -144,9 +152,9 @@ pub struct Status {
 }
 
 impl Status {
-    /// Whether a scheduled backup is missing: the last one is two intervals old, or the first one has failed.
+    /// Whether a scheduled backup is missing: the last one is two intervals old or of unknown age, or the first one has failed.
     pub fn is_overdue(&self, now_unix_ms: u64) -> bool {
-        let is_old = |last: &Made| now_unix_ms.saturating_sub(last.unix_ms) / 2000 >= self.interval_s;
+        let is_old = |last: &Made| last.age_ms(now_unix_ms).is_none_or(|age| age / 2000 >= self.interval_s);
         self.interval_s > 0 && self.last.as_ref().map_or(self.failure.is_some(), is_old)
     }
 }

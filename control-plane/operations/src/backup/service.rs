@@ -86,8 +86,15 @@ impl Service {
         }
         let last = self.status.lock().0.last.as_ref().map(|last| last.unix_ms);
         let mut due = Instant::now() + first_wait(last, now_unix_ms(), interval);
+        let mut peers = self.job.peer_urls();
         loop {
-            sleep_until(due).await;
+            sleep_until(due.min(Instant::now() + FIRST_WAIT)).await;
+            let current = self.job.peer_urls();
+            let has_new_peer = current.iter().any(|url| !peers.contains(url));
+            if Instant::now() < due && !is_due_early(&self.status.lock().0, has_new_peer, now_unix_ms()) {
+                continue;
+            }
+            peers = current;
             let is_made = self.back_up().await.is_ok();
             due = Instant::now() + if is_made { interval } else { interval.min(RETRY) };
         }
@@ -143,7 +150,7 @@ impl apiserver::Report for Service {
         let (status, failures) = self.status.lock().clone();
         // Without a backup the age counts from 1970, so that an alert on it fires.
         let made_s = status.last.map_or(0, |last| last.unix_ms / 1000);
-        let age_s = (now_unix_ms() / 1000).saturating_sub(made_s);
+        let age_s = (now_unix_ms() / 1000).abs_diff(made_s);
         let mut page = Page::new(Format::OpenMetrics);
         for (name, kind, help, value) in [
             ("kontiki_backup_age_seconds", Kind::Gauge, "Age of this server's last verified backup.", age_s),
@@ -159,6 +166,12 @@ impl apiserver::Report for Service {
         }
         text.push_str(page.end().trim_end_matches("# EOF\n"));
     }
+}
+
+/// A restore can probe only the servers that a backup names, and a clock jump makes the last backup's age meaningless.
+/// After a failure, the retry is already scheduled.
+fn is_due_early(status: &Status, has_new_peer: bool, now_unix_ms: u64) -> bool {
+    status.failure.is_none() && (has_new_peer || status.is_overdue(now_unix_ms))
 }
 
 /// Time from the start to the first scheduled backup. A last backup from the future counts as one made now.
@@ -183,6 +196,23 @@ mod tests {
             let wait =
                 first_wait(last_s.map(|last: u64| last * 1000), 10_000_000, Duration::from_secs(interval_s));
             assert_eq!(wait.as_secs(), expected_s, "{last_s:?}");
+        }
+    }
+
+    #[test]
+    fn a_new_server_or_a_clock_jump_brings_the_next_backup_forward() {
+        let last = Some(Made { location: String::new(), unix_ms: 10_000_000, revision: 1, bytes: 1 });
+        let good = Status { interval_s: 3600, last, ..Status::default() };
+        let failing = Status { failure: Some(String::new()), ..good.clone() };
+        for (has_new_peer, now_s, expected) in [
+            (false, 10_100, false),
+            (false, 9999, false),
+            (true, 10_100, true),
+            (false, 9000, true),
+            (false, 20_000, true),
+        ] {
+            assert_eq!(is_due_early(&good, has_new_peer, now_s * 1000), expected, "{now_s}");
+            assert!(!is_due_early(&failing, has_new_peer, now_s * 1000));
         }
     }
 }
