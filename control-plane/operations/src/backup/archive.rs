@@ -160,9 +160,10 @@ pub(super) fn verify(input: Box<dyn Read>, key: &Key) -> Result<Verified, Error>
         Ok(decoder.header())
     });
     let snapshot = decoded.map_err(|why| content.failure.take().unwrap_or(why))?;
-    match content.reader.chunk()? {
-        None => Ok(Verified { manifest, snapshot, join_tokens: inspector.join_tokens }),
-        Some(_) => Err(damaged("it goes on after its snapshot")),
+    match (content.reader.chunk()?, inspector.undecryptable) {
+        (None, Some(why)) => Err(Error::Undecryptable(why)),
+        (None, None) => Ok(Verified { manifest, snapshot, join_tokens: inspector.join_tokens }),
+        (Some(_), _) => Err(damaged("it goes on after its snapshot")),
     }
 }
 

@@ -33,24 +33,36 @@ pub(super) struct Job {
 }
 
 impl Job {
-    pub(super) fn run(&self) -> Result<Made, Error> {
+    /// A backup that cannot be decrypted replaces only the previous such backup, `unverified`.
+    pub(super) fn run(&self, unverified: Option<&str>) -> Result<Made, Error> {
         let key = Key::of_cluster(&self.pki_dir)?;
         let options = &self.source.backups;
         let location = Location::open(&options.location, options)?;
         let now = jiff::Timestamp::now();
         let entry = Entry::new(now, &self.source.name, &key, self.store.cluster_id());
         let bytes = self.write(&location, &entry, &key)?;
-        let verified = location.verify(&entry.name, &key).inspect_err(|_| {
-            if let Err(why) = location.delete(&entry.name) {
-                warn!(error = chain(&why), "a backup that could not be verified remains");
+        let delete_old = |name: &str, revision| {
+            if let Err(why) = prune(&location, name, &key, revision) {
+                warn!(backup = name, error = chain(&why), "an old backup is not deleted");
             }
-        })?;
-        let revision = verified.snapshot.revision;
+        };
+        let decrypted = match location.verify(&entry.name, &key) {
+            Ok(verified) => Ok(verified.snapshot.revision),
+            Err(Error::Undecryptable(why)) => Err(Error::Unverified(entry.name.clone(), why)),
+            Err(why) => {
+                if let Err(why) = location.delete(&entry.name) {
+                    warn!(error = chain(&why), "a backup that could not be verified remains");
+                }
+                return Err(why);
+            }
+        };
+        if let Some(old) = unverified.filter(|old| *old != entry.name) {
+            delete_old(old, self.store.revision().0);
+        }
+        let revision = decrypted?;
         let all = location.list().inspect_err(|why| warn!(error = chain(why), "cannot list old backups"));
         for old in expired(all.unwrap_or_default(), &entry, options.retention) {
-            if let Err(why) = prune(&location, &old.name, &key, revision) {
-                warn!(backup = old.name, error = chain(&why), "an old backup is not deleted");
-            }
+            delete_old(&old.name, revision);
         }
         let location = location.path_of(&entry.name);
         Ok(Made { location, unix_ms: now.as_millisecond().max(0) as u64, revision, bytes })

@@ -72,9 +72,12 @@ pub enum Error {
         .0.iter().map(|(name, revision)| format!("\n  {name} (revision {revision})")).collect::<Vec<_>>().concat()
     )]
     SeveralClusters(Vec<(String, i64)>),
-    /// The keys in the archive do not open one of its objects.
-    #[error("the backup is not usable: {0}")]
+    /// The keys in the archive do not open one of its objects. The archive is otherwise intact.
+    #[error("the backup is not usable: {0}. To restore the other objects, name this backup and add --force")]
     Undecryptable(registry::encryption::Undecryptable),
+    /// The same, for the new backup with this name.
+    #[error("{0} was kept, but is NOT verified: {1}")]
+    Unverified(String, registry::encryption::Undecryptable),
     /// The encryption configuration in the archive is invalid.
     #[error(transparent)]
     Encryption(#[from] registry::encryption::Error),

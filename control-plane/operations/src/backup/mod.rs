@@ -147,6 +147,9 @@ pub struct Status {
     pub interval_s: u64,
     /// The last good one.
     pub last: Option<Made>,
+    /// The name of a later one that is intact, but has an object that could not be decrypted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unverified: Option<String>,
     /// Why the last attempt failed, if it did.
     pub failure: Option<String>,
 }

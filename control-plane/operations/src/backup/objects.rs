@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use registry::encryption::Encryption;
+use registry::encryption::{Encryption, Undecryptable};
 use store::mvcc::layout::{self, Version};
 use tokio::runtime::{Builder, Runtime};
 
@@ -20,6 +20,8 @@ pub(super) struct Inspector {
     /// The key whose versions are being read. The newest comes first, and a restore discards the others.
     group: Vec<u8>,
     pub(super) join_tokens: Vec<String>,
+    /// The first failure. Later objects are not decrypted, because each could wait for a KMS that is down.
+    pub(super) undecryptable: Option<Undecryptable>,
 }
 
 impl Inspector {
@@ -41,14 +43,14 @@ impl Inspector {
             }
             None => Encryption::default(),
         };
-        Ok(Self { encryption, runtime, group: Vec::new(), join_tokens: Vec::new() })
+        Ok(Self { encryption, runtime, group: Vec::new(), join_tokens: Vec::new(), undecryptable: None })
     }
 
     /// Takes the next entries of the snapshot. Blocks.
     pub(super) fn inspect(&mut self, entries: &[(Bytes, Bytes)]) -> Result<(), Error> {
         for (entry, version) in entries.iter().filter(|(entry, _)| entry.first() == Some(&layout::VERSIONS)) {
             let (group, _) = layout::split_version_key(entry).map_err(store::backup::Error::from)?;
-            if self.group == group {
+            if self.group == group || self.undecryptable.is_some() {
                 continue;
             }
             group.clone_into(&mut self.group);
@@ -56,7 +58,7 @@ impl Inspector {
                 Version::decode(version).map_err(store::backup::Error::from)?
             {
                 let key = layout::group_key(group);
-                self.runtime.block_on(self.encryption.decode(&key, value)).map_err(Error::Undecryptable)?;
+                self.undecryptable = self.runtime.block_on(self.encryption.decode(&key, value)).err();
                 self.join_tokens
                     .extend(key.strip_prefix(JOIN_TOKEN).map(|id| String::from_utf8_lossy(id).into_owned()));
             }

@@ -114,6 +114,11 @@ impl Service {
             *failures += u64::from(made.is_err());
             status.last = made.as_ref().ok().cloned().or(status.last.take());
             status.failure = made.as_ref().err().map(|why| chain(why));
+            match &made {
+                Ok(_) => status.unverified = None,
+                Err(Error::Unverified(name, _)) => status.unverified = Some(name.clone()),
+                Err(_) => {}
+            }
             status.clone()
         };
         let path = self.state_dir.join(STATUS);
@@ -141,7 +146,8 @@ impl Service {
 
     /// Writes and verifies one archive, and prunes old ones. The caller ensures that the member is current. Blocks.
     pub fn write_archive(&self) -> Result<Made, Error> {
-        self.job.run()
+        let unverified = self.status.lock().0.unverified.clone();
+        self.job.run(unverified.as_deref())
     }
 }
 

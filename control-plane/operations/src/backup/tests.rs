@@ -158,7 +158,7 @@ async fn a_restore_cancels_pending_erasures_even_if_a_webhook_is_down() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_a_backup_whose_objects_decrypt_is_kept_or_chosen() {
+async fn an_undecryptable_backup_is_kept_but_evicts_no_verified_one_and_is_not_chosen() {
     let scratch = tempfile::tempdir().unwrap();
     // Too long for the address of a Unix socket.
     let dir = &scratch.path().join("d".repeat(100));
@@ -170,8 +170,12 @@ async fn only_a_backup_whose_objects_decrypt_is_kept_or_chosen() {
     fs::File::options().write(true).open(&cut.location).unwrap().set_len(cut.bytes - 20).unwrap();
 
     fs::write(dir.join("pki/encryption.yaml"), registry::encryption::new_configuration()).unwrap();
-    let refused = now(dir).await.unwrap_err().to_string();
-    assert!(refused.contains("cannot be decrypted"), "{refused}");
+    for _ in 0..3 {
+        let refused = now(dir).await.unwrap_err().to_string();
+        assert!(refused.contains("cannot be decrypted"), "{refused}");
+        assert!(dir.join("backups").join(status(dir).unwrap().unwrap().unverified.unwrap()).exists());
+        assert_eq!(fs::read_dir(dir.join("backups")).unwrap().count(), 3);
+    }
     server.stop().await.unwrap();
 
     let (name, verified) = chosen(dir).await.unwrap();
