@@ -18,6 +18,8 @@ pub(super) fn check(subject: &Subject) -> Result<Verdict, Skip> {
     let finding = local.or_else(|| ask_cluster(subject)).map(|mismatch| {
         let remedy = if matches!(mismatch, Mismatch::OtherCluster(_)) {
             "kontiki restore LOCATION --key-file FILE   # on a server"
+        } else if matches!(mismatch, Mismatch::ReplacedCluster(_)) {
+            "kontiki reset-server --join ADDRESS --token TOKEN   # on each old server"
         } else {
             "kontiki adopt   # only if the other machine is switched off for good"
         };

@@ -30,23 +30,48 @@ use super::{
 use crate::{
     files::write_private,
     join::{Error, read},
+    lineage,
 };
 
 pub(super) const FILE: &str = "cluster-id";
+/// How many restores a node remembers.
+const GENERATIONS_MAX: usize = 16;
 
-/// Checks that `api` is the cluster of the node with this directory, and that the Node has not moved away. Returns the cluster's ID.
+/// Checks that `api` is the cluster of the node with this directory, and that the Node has not moved away.
+///
+/// Returns the new content of `cluster-id`: the cluster's ID, and the generations that the node has followed, the newest first.
 #[boxed]
 pub async fn verify(api: &Client, data_dir: &Path, name: &str) -> Result<String, Error> {
     let (namespace, node) = tokio::join!(api.get::<Namespace>("", "kube-system"), api.find::<Node>("", name));
-    let (id, file) = (namespace?.metadata.uid.unwrap_or_default(), data_dir.join(FILE));
-    if read(&file)?.is_some_and(|own| own.trim() != id) {
-        return Err(Mismatch::OtherCluster(file).into());
-    }
+    let file = data_dir.join(FILE);
+    let record = follow(&read(&file)?.unwrap_or_default(), &namespace?, &file)?;
     // A lower generation is that of a restored or recreated Node.
     if node?.as_ref().map_or(0, generation) > Record::read(data_dir)?.generation {
         return Err(Mismatch::Superseded(name.to_owned()).into());
     }
-    Ok(id)
+    Ok(record)
+}
+
+/// Updates the content of `file` for the cluster with this `kube-system` namespace.
+///
+/// Generations derive from clocks, so an unknown one is a new restore even if it is lower. A restored namespace has a revision above
+/// its generation, so editing or removing the annotation locks no node out.
+fn follow(record: &str, namespace: &Namespace, file: &Path) -> Result<String, Mismatch> {
+    let (metadata, mut words) = (&namespace.metadata, record.split_whitespace());
+    let id = metadata.uid.clone().unwrap_or_default();
+    if words.next().is_some_and(|own| own != id) {
+        return Err(Mismatch::OtherCluster(file.to_owned()));
+    }
+    let mut followed: Vec<i64> = words.filter_map(|word| word.parse().ok()).collect();
+    let revision = metadata.resource_version.as_ref().and_then(|text| text.parse().ok()).unwrap_or(i64::MAX);
+    let current =
+        metadata.annotations.as_ref().and_then(|all| all.get(lineage::GENERATION)?.parse::<i64>().ok());
+    if let Some(new) = current.filter(|current| *current <= revision && !followed.contains(current)) {
+        followed.insert(0, new);
+    } else if followed.first().is_some_and(|newest| revision < *newest) {
+        return Err(Mismatch::ReplacedCluster(file.to_owned()));
+    }
+    Ok(followed.iter().take(GENERATIONS_MAX).fold(id, |text, one| format!("{text} {one}")))
 }
 
 /// The API as a node uses it. While [`verify`] fails, it behaves like a server that is down, which stops no pod (invariant N1).
@@ -93,7 +118,7 @@ impl Guard {
             let number = self.started.fetch_add(1, SeqCst) + 1;
             let outcome = verify(&self.api, &self.data_dir, &self.name).await;
             match &outcome {
-                Ok(id) => self.trust(id),
+                Ok(record) => self.trust(record),
                 Err(Error::Identity(_)) => self.is_trusted.store(false, SeqCst),
                 Err(_) => {}
             }
@@ -102,11 +127,11 @@ impl Guard {
         last.1.clone()
     }
 
-    fn trust(&self, id: &str) {
+    fn trust(&self, record: &str) {
         self.is_trusted.store(true, SeqCst);
         let file = self.data_dir.join(FILE);
-        if !file.exists()
-            && let Err(why) = write_private(&file, id.as_bytes())
+        if read(&file).ok().flatten().as_deref() != Some(record)
+            && let Err(why) = write_private(&file, record.as_bytes())
         {
             warn!(error = chain(&why), "cannot record the ID of the node's cluster");
         }
@@ -222,5 +247,24 @@ pub(super) mod tests {
 
         std::fs::remove_file(dir.path().join(FILE)).unwrap();
         running.list::<Pod>("", "").await.unwrap();
+    }
+
+    #[test]
+    fn a_node_does_not_return_to_a_cluster_that_a_restore_replaced() {
+        for (case, record, generation, revision, expected) in [
+            ("first contact", "", "", "5", Some("a")),
+            ("restored", "a", "100", "101", Some("a 100")),
+            ("unchanged", "a 100", "100", "101", Some("a 100")),
+            ("the original", "a 100", "", "5", None),
+            ("an earlier restore", "a 200 100", "100", "101", None),
+            ("restored with a slower clock", "a 200", "100", "101", Some("a 100 200")),
+            ("annotation removed", "a 100", "", "102", Some("a 100")),
+            ("annotation forged", "a", "900", "6", Some("a")),
+        ] {
+            let namespace = json!({"metadata": {"uid": "a", "resourceVersion": revision,
+                "annotations": {(lineage::GENERATION): generation}}});
+            let followed = follow(record, &serde_json::from_value(namespace).unwrap(), Path::new(FILE));
+            assert_eq!(followed.ok().as_deref(), expected, "{case}");
+        }
     }
 }

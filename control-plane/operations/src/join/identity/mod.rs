@@ -6,7 +6,7 @@
 //! | file in the data directory | content | checked |
 //! |---|---|---|
 //! | `machine.json` | the machine's fingerprint, and how often the node has moved | at each start |
-//! | `cluster-id` | on a node, the UID of the namespace `kube-system`, which a restore keeps | by the [`Guard`], on each list and watch |
+//! | `cluster-id` | on a node, the UID of the namespace `kube-system`, which a restore keeps, and the restores that the node has followed | by the [`Guard`], on each list and watch |
 //!
 //! A directory on different hardware is refused until the operator runs [`adopt`]. If the fingerprint is inconclusive, the directory
 //! is taken to have moved only if there is no sign of the original. A node that moves increments a generation on its Node, which locks
@@ -54,6 +54,12 @@ pub enum Mismatch {
          Run `kontiki restore` on a server. To give up these pods and follow the new cluster, delete {0}"
     )]
     OtherCluster(PathBuf),
+    /// This file shows that the node has followed a later restore of the cluster.
+    #[error(
+        "the servers hold the cluster from before its last restore, so the node ignores them and leaves its pods running. Run \
+         `kontiki reset-server` on them. To abandon the restored cluster and follow these servers, delete {0}"
+    )]
+    ReplacedCluster(PathBuf),
 }
 
 /// Deletes the records of a node that is about to join.
