@@ -184,7 +184,7 @@ async fn last_renewal(api: &Client, name: &str) -> Result<Option<jiff::Timestamp
     Ok(api.find::<Lease>("kube-node-lease", name).await?.and_then(|lease| Some(lease.spec?.renew_time?.0)))
 }
 
-fn ownership(data_dir: &Path) -> Option<Ownership> {
+pub(super) fn ownership(data_dir: &Path) -> Option<Ownership> {
     Some(Record::read(data_dir).ok()?.ownership(&Fingerprint::of_this_machine()))
 }
 
@@ -238,6 +238,8 @@ mod tests {
 
         take_over(&api, moved, "n1", Unconfirmed).await.unwrap();
         verify(&api, moved, "n1").await.unwrap();
+        crate::identity::reset(moved).unwrap();
+        verify(&api, moved, "n1").await.expect("a node that has moved can rejoin");
         assert!(matches!(verify(&api, original, "n1").await, Err(Error::Identity(Mismatch::Superseded(_)))));
         take_over(&api, clone, "n1", Unconfirmed).await.unwrap_err();
 

@@ -62,7 +62,10 @@ pub enum Mismatch {
     ReplacedCluster(PathBuf),
 }
 
-/// Deletes the records of a node that is about to join.
+/// Deletes the records of a node that is about to join. Its Node may still exist, so the machine that owns it keeps its generation.
 pub(crate) fn reset(data_dir: &std::path::Path) -> Result<(), FileError> {
-    [machine::FILE, guard::FILE].into_iter().try_for_each(|name| remove(&data_dir.join(name)))
+    if !matches!(machine::ownership(data_dir), Some(Ownership::Owner | Ownership::Adopted)) {
+        remove(&data_dir.join(machine::FILE))?;
+    }
+    remove(&data_dir.join(guard::FILE))
 }
