@@ -18,8 +18,8 @@ use super::{
     fingerprint::{Comparison, Fingerprint},
 };
 use crate::{
-    files::{FileError, write_json},
-    join::{Error, SERVER_PORT, address, read_json},
+    files::{self, FileError, write_json},
+    join::{Error, SERVER_PORT, address},
 };
 
 pub(super) const FILE: &str = "machine.json";
@@ -39,6 +39,8 @@ pub(super) struct Record {
     pub(super) generation: u64,
     /// The original was seen running. Without this, a clone would take over when the original reboots.
     is_copy: bool,
+    /// The file was damaged, so only the absence of another machine can confirm this one.
+    is_owner_unknown: bool,
     /// The machine on which [`adopt`] was run, until it has become the owner.
     adopted_by: Option<Fingerprint>,
 }
@@ -57,7 +59,11 @@ pub(crate) enum Ownership {
 impl Record {
     /// A directory without the file belongs to any machine.
     pub(super) fn read(data_dir: &Path) -> Result<Self, Error> {
-        Ok(read_json(&data_dir.join(FILE))?.unwrap_or_default())
+        match files::read(&data_dir.join(FILE)) {
+            Err(why) if why.source.kind() == io::ErrorKind::NotFound => Ok(Self::default()),
+            json => Ok(serde_json::from_slice(&json?)
+                .unwrap_or_else(|_| Self { is_owner_unknown: true, ..Self::default() })),
+        }
     }
 
     fn write(&self, data_dir: &Path) -> Result<(), FileError> {
@@ -68,7 +74,9 @@ impl Record {
         if self.adopted_by.as_ref().is_some_and(|by| by.compare(machine) == Comparison::Same) {
             return Ownership::Adopted;
         }
-        match self.owner.compare(machine) {
+        let comparison =
+            if self.is_owner_unknown { Comparison::Inconclusive } else { self.owner.compare(machine) };
+        match comparison {
             Comparison::Same => Ownership::Owner,
             Comparison::Inconclusive if !self.is_copy => Ownership::Unconfirmed,
             Comparison::Inconclusive | Comparison::Different => Ownership::Foreign,
@@ -128,8 +136,7 @@ pub fn adopt(data_dir: &Path, force: bool) -> Result<bool, Error> {
     if let Some(former) = former.filter(|former| probe(*former).any(|connected| connected.is_ok())) {
         return Err(Mismatch::OriginalAnswers(former).into());
     }
-    // This also repairs a damaged file.
-    let record = Record::read(data_dir).unwrap_or_default();
+    let record = Record::read(data_dir)?;
     Record { adopted_by: Some(Fingerprint::of_this_machine()), ..record }.write(data_dir)?;
     Ok(true)
 }
@@ -216,7 +223,7 @@ mod tests {
             ("j//c", true, Some("j//b"), Foreign),
         ] {
             let (owner, adopted_by) = (Fingerprint::parse("i//a"), adopted_by.map(Fingerprint::parse));
-            let record = Record { owner, is_copy, adopted_by, generation: 0 };
+            let record = Record { owner, is_copy, adopted_by, ..Record::default() };
             assert_eq!(record.ownership(&Fingerprint::parse(machine)), expected, "{machine} {record:?}");
         }
     }
@@ -246,5 +253,19 @@ mod tests {
         take_over(&api, original, "n1", Adopted).await.unwrap();
         verify(&api, original, "n1").await.unwrap();
         verify(&api, moved, "n1").await.unwrap_err();
+    }
+
+    #[test]
+    fn a_damaged_record_is_repaired_unless_the_original_is_seen() {
+        for is_copy in [false, true] {
+            let dir = tempfile::tempdir().unwrap();
+            std::fs::write(dir.path().join(FILE), b"{\xff").unwrap();
+            assert_eq!(check(dir.path()).unwrap(), Unconfirmed);
+            if is_copy {
+                Record::read(dir.path()).unwrap().mark_as_copy(dir.path());
+            }
+            assert_eq!(check_server(dir.path()).is_err(), is_copy);
+            assert_eq!(is_from_another_machine(dir.path()), is_copy);
+        }
     }
 }
