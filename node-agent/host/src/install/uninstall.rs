@@ -12,7 +12,7 @@ use async_recursion::async_recursion as boxed;
 use client::error::chain;
 use futures::future::join_all;
 use kontiki::agent;
-use operations::{files, join::server, upgrade};
+use operations::{files, identity, join::server, upgrade};
 
 use super::{Error, UNIT_DIR, kubeconfig, require_root, stop, systemctl};
 use crate::{
@@ -141,6 +141,8 @@ pub async fn uninstall(consent: Consent, progress: &(dyn Fn(&str) + Sync)) -> Re
                 Err(why) if !consent.force => {
                     return Err(Refusal::NodeCannotLeave(Box::new(why)).into());
                 }
+                // The advice below would remove the original's Node.
+                _ if identity::is_from_another_machine(&agent_dir) => {}
                 Err(_) => {
                     progress(&format!("the cluster may still have the node: kubectl delete node {name}"))
                 }
@@ -157,10 +159,7 @@ pub async fn uninstall(consent: Consent, progress: &(dyn Fn(&str) + Sync)) -> Re
             files::write_private(&server_dir.join(LEFT), b"")?;
             progress(&format!("the server {name} has left the cluster"));
         }
-        Departure::Abandon => progress(&format!(
-            "if the cluster goes on, run on another server: kontiki leave --server {}",
-            config.name()
-        )),
+        Departure::Abandon => progress(&abandonment_advice(&server_dir, &config.name())),
         Departure::None | Departure::DeleteCluster => {}
     }
     progress("stopping the service");
@@ -179,6 +178,15 @@ pub async fn uninstall(consent: Consent, progress: &(dyn Fn(&str) + Sync)) -> Re
     }
     progress("deleting data, configuration and binary");
     remove_files(&config, &unit, progress)
+}
+
+/// A clone has the name of the original, which must stay a member.
+fn abandonment_advice(server_dir: &Path, name: &str) -> String {
+    if identity::is_from_another_machine(server_dir) {
+        format!("the server {name} stays a member: it belongs to another machine")
+    } else {
+        format!("if the cluster goes on, run on another server: kontiki leave --server {name}")
+    }
 }
 
 /// Fails if the node has volumes and the operator has not agreed to their deletion.
@@ -324,5 +332,13 @@ mod tests {
         fs::create_dir(dir.path().join("agent/volumes/pvc-1")).unwrap();
         assert!(delete(false).unwrap_err().to_string().contains("pvc-1"));
         assert_eq!(delete(true).unwrap().len(), 1);
+    }
+
+    #[test]
+    fn a_clone_does_not_advise_removing_the_original() {
+        let dir = tempfile::tempdir().unwrap();
+        assert!(abandonment_advice(dir.path(), "s1").contains("leave --server s1"));
+        fs::write(dir.path().join("machine.json"), r#"{"isCopy": true, "isOwnerUnknown": true}"#).unwrap();
+        assert!(!abandonment_advice(dir.path(), "s1").contains("leave"));
     }
 }
