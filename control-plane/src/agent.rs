@@ -345,6 +345,9 @@ async fn warn_of_firewalls(needs: firewall::Needs) {
     }
 }
 
+/// The directories in an agent's data directory below which [`clean_up`] unmounts everything.
+pub const MOUNT_DIRS: [&str; 4] = ["run", "runtime/sandboxes", "agent/pods", "agent/plugins"];
+
 /// Removes everything a stopped agent left in the kernel: the ingress proxy, cluster DNS, containers, mounts, cgroups, interfaces, rules.
 #[boxed]
 pub async fn clean_up(options: Options) -> Result<(), Error> {
@@ -366,8 +369,7 @@ pub async fn clean_up(options: Options) -> Result<(), Error> {
         removed?;
         network.remove().await.map_err(Error::network)?;
         // Mounts elsewhere, such as for images, logs or a single volume, are the operator's disks.
-        let ours = ["run", "runtime/sandboxes", "agent/pods", "agent/plugins"]
-            .map(|name| options.data_dir.join(name));
+        let ours = MOUNT_DIRS.map(|name| options.data_dir.join(name));
         runtime::remove::leftovers(&ours, &of.cgroup_parent)?;
     }
     for proxy in options.proxies() {

@@ -178,6 +178,29 @@ pub(crate) fn volumes(agent_dir: &Path) -> Result<Vec<PathBuf>, FileError> {
     Ok(found)
 }
 
+/// Fails if one of the operator's mounts would stop [`clear`]. Changes nothing, and works while pods run.
+pub(crate) fn check_mounts(config: &Config, role: Role) -> Result<(), Error> {
+    let dir = files::resolve(&config.data_dir(role));
+    if !is_claimed(&dir, role) {
+        return Ok(());
+    }
+    let mounts = runtime::remove::mounts_inside(&dir).map_err(failed("list the mounts in", &dir))?;
+    let found = mounts
+        .into_iter()
+        .rfind(|mount| mount.strip_prefix(&dir).is_ok_and(|mount| blocks_clearing(mount, role)));
+    found.map_or(Ok(()), |mount| Err(Error::Mounted(mount)))
+}
+
+/// `mount` is relative to the data directory.
+fn blocks_clearing(mount: &Path, role: Role) -> bool {
+    let parent = mount.parent().unwrap_or(mount);
+    let top = parent.iter().next().unwrap_or_default().to_string_lossy();
+    let names = if role == Role::Agent { AGENT_NAMES } else { SERVER_NAMES };
+    names.iter().any(|name| matches(&top, name))
+        && !["backups", "pki"].iter().chain(&kontiki::agent::MOUNT_DIRS).any(|dir| parent.starts_with(dir))
+        && mount != Path::new(VOLUMES)
+}
+
 /// Deletes a role's files. The directory itself is deleted only if it is then empty, and neither a symlink nor a mount point.
 pub(crate) fn clear(config: &Config, role: Role) -> Result<(), Error> {
     let dir = config.data_dir(role);
@@ -408,5 +431,18 @@ mod tests {
         );
         clear(&config(root.path()), Role::Agent).unwrap();
         assert_eq!(removable_entries(&disk).unwrap(), [disk.join("photos")]);
+    }
+
+    #[test]
+    fn only_the_operators_mounts_inside_our_trees_block_an_uninstall() {
+        let blocks = |mount: &str| Role::ALL.into_iter().any(|role| blocks_clearing(mount.as_ref(), role));
+        assert_eq!(
+            ["runtime/images", "agent/pods", "agent/volumes/pvc-1", "store/raft"].map(blocks),
+            [true; 4]
+        );
+        assert_eq!(
+            ["runtime", VOLUMES, "agent/pods/a/b", "run/a", "backups/nfs", "photos/a"].map(blocks),
+            [false; 6]
+        );
     }
 }

@@ -129,6 +129,7 @@ pub async fn uninstall(consent: Consent, progress: &(dyn Fn(&str) + Sync)) -> Re
         Departure::None
     };
     volumes_to_delete(&agent_dir, consent)?;
+    Role::ALL.into_iter().try_for_each(|role| data_dir::check_mounts(&config, role))?;
 
     if let Some(options) = agent::last_options(&agent_dir)? {
         let name = options.name.clone();
