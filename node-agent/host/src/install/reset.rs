@@ -12,6 +12,7 @@ use operations::{
     files::{self, failed},
     http,
     join::{Invitation, server},
+    lineage,
     pki::Pki,
 };
 use serde_json::Value;
@@ -47,6 +48,8 @@ pub async fn reset_server(
     };
     // While it still runs: in a cluster of two, the removal needs its vote.
     if server::remove_own_member(&dir, &before.name(), invitation).await? {
+        // If a later step fails, doctor and uninstall must know that the store is no longer a member's.
+        files::write_private(&dir.join(LEFT), b"")?;
         progress(&format!("removed the old member {}", before.name()));
     }
     progress("stopping the service; pods keep running");
@@ -104,8 +107,11 @@ fn set_aside(dir: &Path) -> Result<PathBuf, FileError> {
     let keys =
         Pki::FILES.iter().filter(|_| !dir.join("pki").is_symlink()).map(|name| Path::new("pki").join(name));
     // Between the first move and the last, the server neither starts nor joins.
-    for name in
-        ["joined.json", LEFT].map(PathBuf::from).into_iter().chain(keys).chain([PathBuf::from("store")])
+    for name in ["joined.json", LEFT]
+        .map(PathBuf::from)
+        .into_iter()
+        .chain(keys)
+        .chain(["store", lineage::FILE].map(PathBuf::from))
     {
         let from = dir.join(&name);
         if from.exists() {
@@ -123,8 +129,15 @@ mod tests {
     #[test]
     fn a_reset_moves_the_servers_state_and_deletes_nothing() {
         let dir = tempfile::tempdir().unwrap();
-        let moved =
-            ["joined.json", LEFT, "store/raft/log", "store/superseded", "pki/ca.crt", "pki/backup.key"];
+        let moved = [
+            "joined.json",
+            LEFT,
+            lineage::FILE,
+            "store/raft/log",
+            "store/superseded",
+            "pki/ca.crt",
+            "pki/backup.key",
+        ];
         let untouched = ["backups/1.backup", "pki/company.key", "audit/audit.log"];
         for name in moved.iter().chain(&untouched) {
             files::write_private(&dir.path().join(name), b"").unwrap();
