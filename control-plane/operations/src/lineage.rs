@@ -196,7 +196,7 @@ impl Recorder {
             return Ok(());
         }
         let ServerOptions { data_dir, pki_dir, .. } = &self.options;
-        if let Err(why) = write_json(&data_dir.join(FILE), &record) {
+        if let Err(why) = save(data_dir, &record) {
             debug!(error = chain(&why), "cannot record the cluster yet");
             return Ok(());
         }
@@ -244,6 +244,16 @@ pub fn witness(data_dir: &Path, pki_dir: &Path) -> PathBuf {
     let path = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.to_owned());
     let hash = Sha256::digest(path.as_os_str().as_encoded_bytes());
     pki_dir.join(format!(".used-by-{}", crate::backup::hex(&hash[..8])))
+}
+
+/// If the write fails, as on a full disk, this still withdraws the permission to found a cluster, which needs no space.
+fn save(data_dir: &Path, record: &Record) -> Result<(), FileError> {
+    let written = write_json(&data_dir.join(FILE), record);
+    if written.is_err() && read(data_dir)? == Some(Record::New) {
+        forget(data_dir)?;
+        durable_file::sync_directory(data_dir).map_err(failed("sync", data_dir))?;
+    }
+    written
 }
 
 fn has_traces(data_dir: &Path) -> bool {
@@ -308,5 +318,21 @@ mod tests {
 
         fs::rename(theirs.join("store"), moved.join("store")).unwrap();
         assert!(matches!(server(&moved).start().await, Err(Refused(Error::ForeignStore { .. }))));
+    }
+
+    #[test]
+    fn the_permission_ends_even_if_the_record_cannot_be_written() {
+        let scratch = tempfile::tempdir().unwrap();
+        // The record's path fits in PATH_MAX and that of its temporary file does not, so the write fails for root too.
+        let mut dir = scratch.path().to_owned();
+        while dir.as_os_str().len() < 4050 {
+            dir.push("d".repeat(20));
+        }
+        fs::create_dir_all(&dir).unwrap();
+        fs::write(dir.join(FILE), r#"{"state": "new"}"#).unwrap();
+        assert_eq!(decide(&dir, false).unwrap(), Start::Found);
+        let lineage = Lineage { cluster: "a".into(), generation: 0 };
+        save(&dir, &Record::Member { lineage, peers: BTreeSet::new() }).unwrap_err();
+        decide(&dir, false).unwrap_err();
     }
 }
