@@ -1,6 +1,10 @@
 //! The life cycle of a local volume, with real files and a fake API.
 
-use std::{fs, os::unix::fs::symlink, path::PathBuf};
+use std::{
+    fs,
+    os::unix::fs::{MetadataExt as _, symlink},
+    path::PathBuf,
+};
 
 use client::{fake, local_volumes::CREATED_ON, typed::Deletion};
 use k8s_openapi::api::core::v1::Namespace;
@@ -220,4 +224,16 @@ async fn orders_reach_only_volumes() {
     assert_eq!((node.state(), node.annotations().await), (Some(State::Live), 0));
     assert!(node.path("outside").exists() && node.path("volumes/.records/v").exists());
     assert_eq!(Vec::from_iter(node.kernel.limits.lock().clone()), [(node.path("volumes/v"), 3 << 30)]);
+}
+
+#[tokio::test]
+async fn counting_the_time_in_the_trash_needs_no_disk_space() {
+    let node = Fixture::new().await;
+    node.delete("first").await;
+    let allocation = || {
+        fs::metadata(node.path("volumes/.trash/.waited-v")).map(|file| (file.ino(), file.blocks())).unwrap()
+    };
+    let before = allocation();
+    node.sweep(1).await;
+    assert_eq!((node.state(), allocation()), (Some(State::Trashed(STEP)), before));
 }

@@ -5,7 +5,7 @@
 //! | `NAME/` | the data of a volume |
 //! | `.records/NAME` | the cluster and the claim that last mounted it, as JSON |
 //! | `.trash/NAME/` | the data of a deleted volume |
-//! | `.trash/.waited-NAME` | the seconds it has spent in the trash; without this file it never expires |
+//! | `.trash/.waited-NAME` | a sparse file whose length is the seconds it has spent in the trash; without this file it never expires |
 //! | `.trash/.erasing-NAME/` | partly erased data, which must not be recovered |
 //!
 //! The trash is inside `volumes` because that may be a disk of its own. A missing or unreadable file always keeps the data.
@@ -327,11 +327,17 @@ impl Paths {
     }
 
     fn read_waited(&self) -> Option<Duration> {
-        fs::read_to_string(&self.waited).ok()?.parse().ok().map(Duration::from_secs)
+        fs::metadata(&self.waited)
+            .ok()
+            .filter(fs::Metadata::is_file)
+            .map(|file| Duration::from_secs(file.len()))
     }
 
+    /// Setting a length is atomic and needs no free block, so the trash of a full disk still expires.
     fn write_waited(&self, waited: Duration) -> Result<(), Error> {
-        durable_file::write(&self.waited, waited.as_secs().to_string()).map_err(failed("write", &self.waited))
+        let file = File::options().write(true).create(true).truncate(false).open(&self.waited);
+        file.and_then(|file| file.set_len(waited.as_secs()).and_then(|()| file.sync_all()))
+            .map_err(failed("write", &self.waited))
     }
 }
 
