@@ -14,7 +14,7 @@ fn heading_of(command: &str) -> &'static str {
         "up" | "down" | "status" | "image" => LOCAL,
         "console" | "logs" | "history" | "diff" | "undelete" | "rollback" | "addon" => LOOK,
         "install" | "reset-server" | "uninstall" | "init" | "config" | "run" => MACHINES,
-        "backup" | "restore" | "volume" | "upgrade" | "doctor" => MACHINES,
+        "backup" | "restore" | "volume" | "upgrade" | "release" | "doctor" => MACHINES,
         "server" | "agent" | "simulate" | "leave" | "adopt" | "clusterset" => MACHINES,
         "token" | "certificate" | "kubeconfig" | "encryption" | "rotate" => SECURITY,
         _ if command == "store" || store_ctl::Command::has_subcommand(command) => STORE,

@@ -98,6 +98,9 @@ pub fn report(config: &Config) -> anyhow::Result<()> {
         (false, _) => "a node",
     };
     println!("\n{} is ready as {what}.", config.name());
+    if config.get(config::UPGRADE_KEY).is_none() {
+        println!("It refuses upgrades until you pin a key with --upgrade-key; see `kontiki help release`.");
+    }
     if !config.has(Role::Server) {
         return Ok(());
     }

@@ -32,6 +32,7 @@ mod kubeconfig;
 mod leave;
 mod location;
 mod logs;
+mod release;
 mod restore;
 mod rotate;
 mod run;
@@ -85,6 +86,8 @@ enum Command {
     Restore(restore::Restore),
     Volume(volume::Volume),
     Upgrade(upgrade::Upgrade),
+    #[command(subcommand)]
+    Release(release::Release),
     Server(Box<server::Server>),
     Agent(Box<agent::Agent>),
     Simulate(simulate::Simulate),
@@ -158,6 +161,7 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Restore(restore) => restore.run(),
         Command::Volume(volume) => volume.run(),
         Command::Upgrade(upgrade) => upgrade.run(),
+        Command::Release(release) => release.run(),
         Command::Server(server) => server.run(),
         Command::Agent(agent) => agent.run(),
         Command::Simulate(simulate) => simulate.run(),

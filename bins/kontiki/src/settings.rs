@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
-use host::config::{Config, Role};
+use host::config::{Config, Role, UPGRADE_KEY};
 use serde_json::Value;
 
 /// The keys that say what a machine is, which the help shows first.
@@ -34,6 +34,14 @@ fn keys() -> Vec<Key> {
     let mut keys = vec![
         switch("server", "With --join: be a server too, and not only a node"),
         switch("no-node", "Be only a server, and run no pods"),
+        Key {
+            name: UPGRADE_KEY.to_owned(),
+            original: Arg::new(UPGRADE_KEY)
+                .help("Public key that upgrades must be signed with; see `kontiki release`")
+                .action(ArgAction::Set),
+            value_name: "PUBLIC_KEY".to_owned(),
+            heading: None,
+        },
     ];
     let flags = crate::config::flags();
     for (name, key) in flags.keys() {

@@ -2,7 +2,7 @@
 
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
-use host::program;
+use host::{program, upgrade::signature::UpgradeKey};
 use operations::join::tokens::{Listed, Role, SignedDuration, Timestamp, Tokens};
 use store_ctl::Table;
 
@@ -66,7 +66,10 @@ impl Token {
                     .transpose()?
                     .transpose()?;
                 let token = program::block_on(tokens.create(role, lifetime, &description))??;
-                let flags = format!("--join {} --token {token}", address.unwrap_or_default());
+                let mut flags = format!("--join {} --token {token}", address.unwrap_or_default());
+                if is_installed && let Ok(key) = UpgradeKey::pinned() {
+                    flags += &format!(" --upgrade-key {key}");
+                }
                 let command = match (is_installed, server) {
                     (true, true) => format!("sudo kontiki install {flags} --server"),
                     (true, false) => format!("sudo kontiki install {flags}"),

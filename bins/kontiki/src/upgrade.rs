@@ -21,7 +21,7 @@ use crate::location::Location;
 #[derive(Args)]
 #[command(group = ArgGroup::new("action").required(true))]
 pub struct Upgrade {
-    /// The new binary
+    /// The new binary; its signature must be in FILE.minisig (see `kontiki release`)
     #[arg(group = "action")]
     file: Option<PathBuf>,
     /// Show the current or last upgrade

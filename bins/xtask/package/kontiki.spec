@@ -27,7 +27,7 @@ if [ -d /run/systemd/system ]; then
     systemctl try-restart kontiki-store || :
 fi
 if [ -e /etc/kontiki/config.yaml ]; then
-    echo "kontiki.service keeps its own binary. To upgrade the cluster, run on a server: kontiki upgrade /usr/bin/kontiki"
+    echo "kontiki.service keeps its own binary. To upgrade the cluster, put the signature in /usr/bin/kontiki.minisig and run on a server: kontiki upgrade /usr/bin/kontiki"
 else
     echo "To make this machine a cluster: sudo kontiki install"
     echo "kubectl is not included: https://kubernetes.io/docs/tasks/tools/"

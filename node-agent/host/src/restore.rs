@@ -34,7 +34,9 @@ pub const CREDENTIALS_COPY: &str = "s3-credentials";
 pub const CREDENTIALS_KEY: &str = "backup-s3-credentials-file";
 
 /// Keys that describe the old machine, and not its cluster. So do all that begin with `agent-`.
-const MACHINE_KEYS: [&str; 14] = [
+const MACHINE_KEYS: [&str; 15] = [
+    // A server writes the backup, and must not be able to choose this key.
+    config::UPGRADE_KEY,
     "join",
     "token",
     "server",
@@ -327,7 +329,7 @@ mod tests {
         let options = json!({
             "dataDir": "/d", "listen": "10.0.0.2:443", "virtualIp": "10.0.0.9", "domain": "cluster.local", "scheduler": false,
         });
-        let old = "join: s1\nname: s2\nagent-config: /a\ntls-san: old\nno-node: true\nbackup-s3-credentials-file: /c";
+        let old = "join: s1\nname: s2\nupgrade-key: k\nagent-config: /a\ntls-san: old\nno-node: true\nbackup-s3-credentials-file: /c";
         let (settings, files) = planned(
             options,
             &[("/d/config.yaml", old), ("/d/s3-credentials", "secret")],

@@ -73,10 +73,23 @@ as_operator() {
 	on "$name" "cd ~operator && runuser -u operator -- bash -euo pipefail -c $(printf %q "$command")"
 }
 
-# VERSION: prints the path of a binary that works like the one under test and has another checksum.
+# Prints the public key that releases are signed with, and creates it if necessary.
+upgrade_key() {
+	[ -e "$MACHINES/shared/release.key" ] || "$KONTIKI" release keygen "$MACHINES/shared/release.key" >/dev/null
+	tail -n 1 "$MACHINES/shared/release.key.pub"
+}
+
+# FILE: signs a binary in /shared.
+sign() { "$KONTIKI" release sign "$MACHINES$1" --key-file "$MACHINES/shared/release.key" >&2; }
+
+# MACHINE [KEY]: replaces its upgrade key. Unlike `install`, this does not restart the service.
+pin() { on "$1" "sed -i /^upgrade-key:/d /etc/kontiki/config.yaml; echo 'upgrade-key: ${2:-$(upgrade_key)}' >>/etc/kontiki/config.yaml"; }
+
+# VERSION: prints the path of a signed binary that works like the one under test and has another checksum.
 release() {
 	cat "$KONTIKI" - <<<"$1" >"$MACHINES/shared/kontiki-$1"
 	chmod 755 "$MACHINES/shared/kontiki-$1"
+	sign "/shared/kontiki-$1"
 	echo "/shared/kontiki-$1"
 }
 

@@ -111,17 +111,22 @@ expect_binary() {
 # ---- Chapters
 
 chapter_install() {
-	local name token server_token
+	local name token server_token key
 	for name in 1 2 3; do new_machine s$name 192.168.50.1$name; done
 	new_machine n1 192.168.50.21
 	new_machine n2 192.168.60.22
-	book s1 'sudo kontiki install'
+	# Until it is installed, the binary may be in a directory that only root can enter.
+	key=$(upgrade_key)
+	on n1 'chown operator /shared/release.key'
+	book s1 'sudo kontiki install --upgrade-key %' "$key"
+	prints "--upgrade-key ${key//+/[+]}" on s1 'kontiki token create --print-join-command' >/dev/null || fail "the join command lacks the key"
 	server_token=$(book s1 'sudo kontiki token create --server')
 	for name in s2 s3; do book $name 'sudo kontiki install --join % --token % --server' "$(address s1)" "$server_token"; done
 	token=$(book s1 'sudo kontiki token create')
 	for name in n1 n2; do book $name 'sudo kontiki install --join % --token %' "$(address s1)" "$token"; done
 	nodes_are_ready || fail "install has returned before the nodes are ready"
 	book s1 'sudo kontiki config check'
+	for name in s2 s3 n1 n2; do pin $name; done
 
 	on s1 'cd /shared && openssl req -quiet -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=webhook -addext subjectAltName=DNS:webhook.default.svc \
 		-addext basicConstraints=CA:FALSE -keyout webhook.key -out webhook.crt && chmod a+r webhook.key'
@@ -138,8 +143,24 @@ expect_phase() {
 	prints "^Phase: $1\$" book s2 'sudo kontiki upgrade --status' || fail "the upgrade is not $1"
 }
 
+# A machine verifies with its own key before it executes anything, even if the servers accept the binary.
+refuses_untrusted_binaries() {
+	local file=/shared/kontiki-untrusted
+	printf '#!/bin/sh\ntouch /shared/ran-on-$(uname -n)\nexec /host%s "$@"\n' "$KONTIKI" >"$MACHINES$file"
+	chmod 755 "$MACHINES$file"
+	prints 'minisig does not exist' book s1 'sudo kontiki upgrade %' $file || fail "an unsigned binary was not refused"
+	[ ! -e "$MACHINES/shared/ran-on-s1" ] || fail "an unsigned binary was executed"
+	book n1 'kontiki release sign % --key-file %' $file /shared/release.key
+	pin n2 "$(book n1 'kontiki release keygen %' /shared/other.key)"
+	prints 'n2.*not signed with' book s1 'sudo kontiki upgrade %' $file || fail "n2 did not refuse a foreign signature"
+	[ -e "$MACHINES/shared/ran-on-s1" ] || fail "the signed binary left no trace on s1"
+	[ ! -e "$MACHINES/shared/ran-on-n2" ] || fail "n2 executed a binary with a foreign signature"
+	pin n2
+}
+
 chapter_upgrade() {
 	local new
+	refuses_untrusted_binaries
 	new=$(release 2)
 	book s1 'sudo kontiki upgrade % --dry-run' "$new"
 	expect_binary "$installed"
@@ -154,6 +175,7 @@ chapter_upgrade() {
 chapter_crashing_upgrade() {
 	printf '#!/bin/sh\ncase $1 in version | config) exec /host%s "$@" ;; esac\ntouch /shared/crashed\nexit 1\n' "$KONTIKI" >"$MACHINES/shared/kontiki-bad"
 	chmod 755 "$MACHINES/shared/kontiki-bad"
+	sign /shared/kontiki-bad
 	if book s1 'sudo kontiki upgrade %' /shared/kontiki-bad; then fail "an upgrade to a binary that crashes has succeeded"; fi
 	[ -e "$MACHINES/shared/crashed" ] || fail "the binary was never started"
 	expect_phase RolledBack

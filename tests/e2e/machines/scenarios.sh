@@ -127,6 +127,8 @@ certificates_appear_expired_after_a_reboot() {
 }
 
 an_upgrade_fails() {
+	local name
+	for name in $(machines); do pin "$name"; done
 	as_operator s1 "sudo kontiki upgrade $(release "${#files[@]}")"
 	page s2 '--rollback'
 	prints '^Phase: RolledBack' page s2 '--status'

@@ -7,7 +7,7 @@
 //!   kontiki run              polls for its instruction, tries the binary, and returns to the old one      connection
 //! ```
 //!
-//! The object names what runs as root everywhere, so only roles with wildcards may write it. A machine neither reads nor writes it:
+//! The object chooses among the signed binaries, so only roles with wildcards may write it. A machine neither reads nor writes it:
 //! a server tells it what concerns it, and records its report under the name in its certificate.
 //!
 //! Until an upgrade is finalized the supervisors are of the old version and the servers of the new one, or of both. So the object

@@ -42,6 +42,8 @@ pub struct Spec {
     pub version: String,
     /// Its SHA-256, in lower-case hexadecimal.
     pub sha256: String,
+    /// Its minisign signature, which each machine verifies with its own pinned key.
+    pub signature: String,
     /// The SHA-256 of the binary that it replaces. From it, a machine that was away learns how the last upgrade ended.
     pub previous_sha256: String,
     /// Its size.

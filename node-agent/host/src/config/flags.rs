@@ -9,7 +9,7 @@ use std::{
 use clap::{Arg, ArgAction, Command, error::ErrorKind};
 use serde_json::Value;
 
-use super::{Config, Error, Role, items, scalar};
+use super::{Config, Error, Role, UPGRADE_KEY, items, scalar};
 
 /// Keys that are no flag: they say which roles the machine has.
 const ROLE_KEYS: [&str; 2] = ["server", "no-node"];
@@ -57,6 +57,8 @@ pub enum KeyError {
     Nested,
     #[error("expected true or false")]
     NotBoolean,
+    #[error("expected a minisign public key, which is the last line of its .pub file")]
+    NotPublicKey,
     #[error("{}", sentence(.0))]
     Value(clap::Error),
 }
@@ -128,8 +130,12 @@ impl Flags {
         if ROLE_KEYS.contains(&name) {
             return switch(value).map(drop);
         }
+        if name == UPGRADE_KEY {
+            let key = value.as_str().and_then(|text| minisign::PublicKey::from_base64(text).ok());
+            return key.map(drop).ok_or(KeyError::NotPublicKey);
+        }
         let Some(key) = keys.get(name) else {
-            let known = keys.keys().map(String::as_str).chain(ROLE_KEYS);
+            let known = keys.keys().map(String::as_str).chain(ROLE_KEYS).chain([UPGRADE_KEY]);
             return Err(KeyError::Unknown { nearest: nearest(name, known).to_owned() });
         };
         let Some(role) = key.roles.iter().copied().find(|role| config.has(*role)) else {
@@ -272,6 +278,7 @@ mod tests {
             ("data-dir: here", "expected an absolute path"),
             ("join: a\ndata-dir: /d", "only a node; the agent's is `agent-data-dir`"),
             ("join: a\nno-node: true", "needs `server: true`"),
+            ("upgrade-key: release.key.pub", "upgrade-key: expected a minisign public key"),
             ("token: t", "--join"),
             ("data-dir: /data\nagent-data-dir: /data/agent", "neither directory may contain the other"),
             ("data-dir: /var/lib", "neither directory may contain the other"),

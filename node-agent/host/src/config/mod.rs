@@ -32,6 +32,8 @@ pub const AGENT_DIR: &str = "/var/lib/kontiki-agent";
 pub const LOCAL_DIR: &str = ".kontiki";
 /// User and group of an installed server: the number after those of the ingress proxy and of cluster DNS.
 pub const SERVER_USER: u32 = 60_582;
+/// The setting that pins the public key for upgrades. The supervisor reads it, so it is not a flag of either role.
+pub const UPGRADE_KEY: &str = "upgrade-key";
 
 /// Largest file that is read, in bytes.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;

@@ -54,6 +54,12 @@ pub(super) fn config(subject: &Subject) -> Result<Verdict, Skip> {
     Ok(Verdict::new(config::FILE, findings))
 }
 
+/// A missing key is not a finding: the machine is healthy, and can still be upgraded by hand.
+pub(super) fn upgrade_key(subject: &Subject) -> Result<Verdict, Skip> {
+    subject.installed()?;
+    Ok(Verdict::new(crate::upgrade::signature::UpgradeKey::pinned()?.to_string(), None))
+}
+
 pub(super) fn kernel(subject: &Subject) -> Result<Verdict, Skip> {
     subject.has(Role::Agent)?;
     let has_namespace = |name: &&str| Path::new("/proc/self/ns").join(name).exists();

@@ -98,6 +98,8 @@ enum Skip {
     File(#[from] kontiki::FileError),
     #[error(transparent)]
     Volumes(#[from] Box<crate::volumes::Error>),
+    #[error(transparent)]
+    UpgradeKey(#[from] crate::upgrade::signature::Error),
     #[error("no mirror is set, and Docker Hub is not reached")]
     Offline(#[source] probe::Error),
 }
@@ -129,6 +131,7 @@ const CHECKS: &[(&str, Check)] = &[
     ("dns", network::dns),
     ("registry", network::registry),
     ("backups", cluster::backups),
+    ("upgrade-key", machine::upgrade_key),
     ("upgrade", cluster::upgrade),
     ("rotation", cluster::rotation),
 ];

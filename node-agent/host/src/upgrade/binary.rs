@@ -3,20 +3,20 @@
 use std::{
     fs::{self, File, Permissions},
     io::{self, Read as _},
-    os::unix::fs::PermissionsExt as _,
+    os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _},
     path::{Path, PathBuf},
     process::Stdio,
     time::Duration,
 };
 
 use operations::{
-    files::{failed, free_bytes},
+    files::{failed, free_bytes, remove},
     upgrade::{DIRECTORY, Spec, binary_file},
 };
 use sha2::{Digest as _, Sha256};
 use tokio::time::timeout;
 
-use super::Error;
+use super::{Error, signature::UpgradeKey};
 use crate::service::BINARY;
 
 /// Largest binary that is accepted.
@@ -87,10 +87,11 @@ impl Partial {
         Self::new(&format!("upload-{}", std::process::id()))
     }
 
-    /// Lets everybody read and execute it.
-    pub(super) fn make_executable(&self) -> Result<(), Error> {
-        Ok(fs::set_permissions(&self.0, Permissions::from_mode(0o755))
-            .map_err(failed("change the mode of", &self.0))?)
+    /// Creates the file. No other user can open it for writing, so it cannot change after it is verified.
+    pub(super) fn create(&self) -> Result<File, Error> {
+        remove(&self.0)?;
+        let created = File::options().write(true).create_new(true).mode(0o600).open(&self.0);
+        Ok(created.map_err(failed("write", &self.0))?)
     }
 
     /// Puts it into its place if it has the right sum.
@@ -99,7 +100,6 @@ impl Partial {
         if sum != spec.sha256 {
             return Err(Error::WrongDigest { found: sum, expected: spec.sha256.clone() });
         }
-        self.make_executable()?;
         File::open(&self.0).and_then(|file| file.sync_all()).map_err(failed("sync", &self.0))?;
         let path = path(spec)?;
         Ok(durable_file::rename(&self.0, &path).map_err(failed("write", &path))?)
@@ -125,20 +125,43 @@ pub(super) fn remove_except(kept: &[PathBuf]) {
     }
 }
 
-/// Checks that the binary runs on this machine and accepts its configuration. Returns its version.
-pub(super) async fn preflight(path: &Path) -> Result<String, Error> {
+/// Checks that the binary is signed, is not older than `installed`, runs on this machine and accepts its configuration. Returns its
+/// version.
+///
+/// Nothing else makes a new binary executable, so the kernel refuses to run one that was not verified.
+pub(super) async fn preflight(
+    path: &Path,
+    signature: &str,
+    key: &UpgradeKey,
+    installed: &Path,
+) -> Result<String, Error> {
+    key.verify(path, signature).await?;
+    File::open(path)
+        .and_then(|file| file.set_permissions(Permissions::from_mode(0o755)).and_then(|()| file.sync_all()))
+        .map_err(failed("change the mode of", path))?;
     let mut header = Vec::new();
     File::open(path).and_then(|file| file.take(20).read_to_end(&mut header)).map_err(failed("read", path))?;
     if let Some(other) = architecture(&header).filter(|other| *other != own_architecture()) {
         return Err(Error::Architecture { binary: other, machine: own_architecture() });
     }
-    let version = version(path).await?;
+    let (version, running) = (version(path).await?, version(installed).await?);
+    // The signature of an old release stays valid after its vulnerabilities are known.
+    if is_older(&version, &running) {
+        return Err(Error::Downgrade { version, running });
+    }
     output(path, &["config", "check"]).await?;
     Ok(version)
 }
 
+fn is_older(version: &str, than: &str) -> bool {
+    let numbers = |text: &str| {
+        text.split(['.', '-', '+']).take(3).map(|part| part.parse().ok()).collect::<Vec<Option<u64>>>()
+    };
+    numbers(version) < numbers(than)
+}
+
 /// What a binary calls its version.
-pub(super) async fn version(path: &Path) -> Result<String, Error> {
+async fn version(path: &Path) -> Result<String, Error> {
     let said = output(path, &["version"]).await?;
     let version = said.strip_prefix("kontiki ").and_then(|rest| rest.split_whitespace().next());
     let version = version.ok_or(Error::NotKontiki)?;
@@ -180,7 +203,49 @@ fn architecture(header: &[u8]) -> Option<&'static str> {
 
 #[cfg(test)]
 mod tests {
+    use std::io::Write as _;
+
     use super::*;
+    use crate::upgrade::signature;
+
+    /// A script that reports this version, and creates a file with the extension `ran`.
+    fn release(path: PathBuf, version: &str) -> Partial {
+        let file = Partial(path);
+        writeln!(file.create().unwrap(), "#!/bin/sh\n: >\"$0.ran\"\necho kontiki {version}").unwrap();
+        file
+    }
+
+    #[tokio::test]
+    async fn only_a_signed_binary_is_executed_and_an_older_one_is_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = |name: &str| dir.path().join(name);
+        let [key, _] = ["pinned", "foreign"].map(|name| signature::generate_key(&path(name)).unwrap());
+        let [old, installed, new] = [("old", "1.0.0"), ("installed", "1.1.0"), ("new", "1.2.0")]
+            .map(|(name, version)| release(path(name), version));
+        fs::set_permissions(&installed.0, Permissions::from_mode(0o755)).unwrap();
+        let sign = |file: &Partial, key: &str| {
+            signature::sign(&file.0, &path(key)).unwrap();
+            signature::read(&file.0).unwrap()
+        };
+
+        for invalid in [String::new(), sign(&new, "foreign"), sign(&old, "pinned")] {
+            let refused = preflight(&new.0, &invalid, &key, &installed.0).await;
+            assert!(matches!(refused, Err(Error::Signature(_))), "{refused:?}");
+            assert!(matches!(version(&new.0).await, Err(Error::Spawn { .. })));
+            assert!(!path("new.ran").exists());
+        }
+        let replayed = preflight(&old.0, &sign(&old, "pinned"), &key, &installed.0).await;
+        assert!(matches!(replayed, Err(Error::Downgrade { .. })), "{replayed:?}");
+        assert_eq!(preflight(&new.0, &sign(&new, "pinned"), &key, &installed.0).await.unwrap(), "1.2.0");
+        assert!(path("new.ran").exists());
+    }
+
+    #[test]
+    fn versions_are_compared_by_their_numbers() {
+        assert!(is_older("0.9.0", "0.10.0"));
+        assert!(!is_older("0.10.0-rc.1", "0.10.0"));
+        assert!(!is_older("1.0.0", "0.10.3"));
+    }
 
     #[test]
     fn the_architecture_is_read_from_the_elf_header() {

@@ -50,7 +50,7 @@ pub(super) struct Download {
 
 impl Download {
     pub(super) fn new(spec: &Spec, partial: Partial) -> Result<Self, Error> {
-        let file = File::create(&partial.0).map_err(failed("write", &partial.0))?;
+        let file = partial.create()?;
         Ok(Self {
             spec: spec.clone(),
             partial,
@@ -99,7 +99,7 @@ impl Download {
         Ok(true)
     }
 
-    /// Verifies the complete file and moves it into place.
+    /// Checks the digest of the complete file and moves it into place.
     pub(super) async fn finish(self) -> Result<(), Error> {
         // A file that is open for writing cannot be executed.
         drop(self.file);

@@ -6,6 +6,7 @@
 //!   record          what the participant remembers, and what follows from it
 //!   crashes         when a binary that has passed its trial is given up
 //!   download        fetches the new binary in short slices
+//!   signature       signs binaries, and verifies them with the pinned key                  (`kontiki release`)
 //!   binary          the new binary as a file: its sum, its architecture, whether it runs
 //! ```
 
@@ -15,6 +16,7 @@ mod crashes;
 mod download;
 mod participant;
 mod record;
+pub mod signature;
 
 use std::{io, path::PathBuf, process::ExitStatus};
 
@@ -37,6 +39,8 @@ pub enum Error {
     Install(#[from] crate::install::Error),
     #[error(transparent)]
     Service(#[from] crate::service::Error),
+    #[error(transparent)]
+    Signature(#[from] signature::Error),
     #[error("{digest:?} is no SHA-256")]
     InvalidDigest { digest: String },
     #[error("the binary has the SHA-256 {found} instead of {expected}")]

@@ -20,6 +20,7 @@ use super::{
     crashes::Crashes,
     download::Download,
     record::{self, Record, Step},
+    signature::UpgradeKey,
 };
 use crate::{
     config::Role,
@@ -234,7 +235,7 @@ impl Participant {
         if spec.size_bytes > binary::BYTES_MAX {
             return Err(Error::TooLarge);
         }
-        let new = binary::path(spec)?;
+        let (new, key) = (binary::path(spec)?, UpgradeKey::pinned()?);
         let mut download = shared.take().filter(|download| download.is_of(spec));
         if download.is_none() {
             let running = Role::ALL.map(|role| self.supervisor.child(role).binary);
@@ -254,12 +255,18 @@ impl Participant {
             }
             download.finish().await?;
         }
-        binary::preflight(&new).await?;
+        binary::preflight(&new, &spec.signature, &key, Path::new(BINARY)).await?;
         Ok((State::Prepared, String::new()))
     }
 
     async fn try_new(&mut self, instruction: &Instruction) -> Result<(), Error> {
         let new = binary::path(&instruction.spec)?;
+        // The key may have been replaced since the preflight check.
+        let verified = async { UpgradeKey::pinned()?.verify(&new, &instruction.spec.signature).await };
+        if let Err(why) = verified.await {
+            self.remember(instruction, State::Failed, chain(&why));
+            return Ok(());
+        }
         // Unlike the other states, this one must be on disk.
         let report = Report { state: State::Trying, message: String::new() };
         Record { instruction: instruction.clone(), report }.write(self.role)?;
@@ -289,8 +296,14 @@ impl Participant {
             self.record = None;
             return Record::remove(self.role);
         }
-        install::place_binary(&binary::path(&instruction.spec)?)?;
-        if self.state() != Some(State::Upgraded) {
+        let (new, has_passed) = (binary::path(&instruction.spec)?, self.state() == Some(State::Upgraded));
+        if !has_passed {
+            // The preflight check may be what failed, and an order to commit must not override it.
+            let key = UpgradeKey::pinned()?;
+            binary::preflight(&new, &instruction.spec.signature, &key, Path::new(BINARY)).await?;
+        }
+        install::place_binary(&new)?;
+        if !has_passed {
             self.restart(Path::new(BINARY)).await?;
         }
         self.remember(instruction, State::Committed, String::new());
@@ -346,9 +359,6 @@ impl Participant {
 
     /// A record of an earlier upgrade says nothing about this one.
     fn report_on(&self, instruction: &Instruction) -> Option<&Report> {
-        self.record
-            .as_ref()
-            .filter(|record| record.instruction.spec.id == instruction.spec.id)
-            .map(|record| &record.report)
+        self.record.as_ref().filter(|record| record.is_of(&instruction.spec)).map(|record| &record.report)
     }
 }

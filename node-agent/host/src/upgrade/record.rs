@@ -7,7 +7,7 @@ use std::{
 
 use operations::{
     files::{remove, write_private},
-    upgrade::{DIRECTORY, Instruction, Report, State, Target},
+    upgrade::{DIRECTORY, Instruction, Report, Spec, State, Target},
 };
 use serde::{Deserialize, Serialize};
 
@@ -35,6 +35,12 @@ impl Record {
 
     pub(super) fn remove(role: Role) -> Result<(), Error> {
         Ok(remove(&path(role))?)
+    }
+
+    /// Whether it describes this upgrade. The ID is not enough: a server could reuse it for a binary that was never checked.
+    pub(super) fn is_of(&self, spec: &Spec) -> bool {
+        let own = &self.instruction.spec;
+        own.id == spec.id && own.sha256 == spec.sha256
     }
 
     /// The last instruction of the recorded upgrade, if this machine has missed it and is now told of a later one.
@@ -99,7 +105,7 @@ pub(super) fn next(state: Option<State>, target: Target) -> Option<Step> {
 
 #[cfg(test)]
 mod tests {
-    use operations::upgrade::{Machine, Spec};
+    use operations::upgrade::Machine;
 
     use super::*;
 
@@ -130,6 +136,21 @@ mod tests {
             let record = Record { instruction: instruction("1", "a", "b", Target::New), report };
             assert_eq!(record.missed_end(&told).map(|end| end.target), target, "{state:?} {told:?}");
         }
+    }
+
+    #[test]
+    fn a_record_does_not_vouch_for_another_binary_with_the_same_id() {
+        let spec = |sha256: &str| Spec { sha256: sha256.to_owned(), ..Spec::default() };
+        let instruction = Instruction {
+            machine: Machine::node("n"),
+            target: Target::New,
+            spec: spec("a"),
+            report: None,
+            servers: Vec::new(),
+        };
+        let record =
+            Record { instruction, report: Report { state: State::Upgraded, message: String::new() } };
+        assert!(record.is_of(&spec("a")) && !record.is_of(&spec("b")));
     }
 
     #[test]

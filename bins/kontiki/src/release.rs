@@ -1,0 +1,38 @@
+//! `kontiki release`
+
+use std::path::PathBuf;
+
+use clap::Subcommand;
+use host::upgrade::signature;
+
+/// Create a signing key, and sign binaries for `kontiki upgrade`.
+///
+/// Run it where you build, and keep the secret key away from the cluster. Keys and signatures are in minisign's format.
+#[derive(Subcommand)]
+pub enum Release {
+    /// Create a key pair, and print the public key for `kontiki install --upgrade-key`
+    Keygen {
+        /// Where to write the secret key; the public key is written to FILE.pub
+        file: PathBuf,
+    },
+    /// Sign a binary
+    Sign {
+        /// The binary; the signature is written to BINARY.minisig
+        binary: PathBuf,
+        /// The secret key
+        #[arg(long, value_name = "FILE")]
+        key_file: PathBuf,
+    },
+}
+
+impl Release {
+    pub fn run(self) -> anyhow::Result<()> {
+        match self {
+            Self::Keygen { file } => println!("{}", signature::generate_key(&file)?),
+            Self::Sign { binary, key_file } => {
+                println!("wrote {}", signature::sign(&binary, &key_file)?.display())
+            }
+        }
+        Ok(())
+    }
+}
