@@ -47,7 +47,7 @@ impl Invitation {
         host_and_port(&self.address)
     }
 
-    /// Reads what the cluster says about itself.
+    /// Reads what the cluster says about itself. The CAs come from the TLS handshake, never from the ConfigMap.
     pub(super) async fn accept(&self) -> Result<(Session, Settings), Error> {
         let pinned = self.token.authority.clone();
         let trust = Trust::custom(move |presented| pinning::verify(&pinned, presented));
@@ -56,11 +56,17 @@ impl Invitation {
         // A server that has just started knows neither the roles nor the ConfigMap yet.
         let is_early = |why: &crate::http::Error| why.is_transient() || why.is(403) || why.is(404);
         let read = |api: Client| async move { api.get(cluster_info::NAMESPACE, cluster_info::NAME).await };
-        match session.call_while(is_early, read).await {
-            Ok(found) => Ok((session, Settings::of(&found)?)),
-            Err(why) if why.is(401) => Err(Error::TokenRejected(self.token.id.clone())),
-            Err(why) => Err(why.into()),
-        }
+        let mut settings = match session.call_while(is_early, read).await {
+            Ok(found) => Settings::of(&found)?,
+            Err(why) if why.is(401) => return Err(Error::TokenRejected(self.token.id.clone())),
+            Err(why) => return Err(why.into()),
+        };
+        let stream =
+            Box::pin(session.retry(crate::http::Error::is_transient, |server| session.http.connect(server)))
+                .await?;
+        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+        settings.ca = pinning::authorities(&self.token.authority, chain);
+        Ok((session, settings))
     }
 
     /// The address from which this machine reaches the cluster. `flag` is how people say it if this does not find it.
@@ -114,15 +120,22 @@ impl Session {
         F: Future<Output = Result<T, crate::http::Error>>,
     {
         let deadline = Instant::now() + PATIENCE;
+        let mut untrusted = 0;
         for (tries, server) in self.servers.iter().cycle().enumerate() {
-            match Box::pin(attempt(server)).await {
-                // Every server gets one attempt, even if one that hangs has used up the time.
-                Err(why) if again(&why) && (tries + 1 < self.servers.len() || Instant::now() < deadline) => {
-                    if tries + 1 == self.servers.len() {
-                        info!(%why, "waiting for a server");
-                    }
-                }
-                answer => return answer,
+            let why = match Box::pin(attempt(server)).await {
+                Ok(answer) => return Ok(answer),
+                Err(why) => why,
+            };
+            untrusted = if matches!(why, crate::http::Error::Untrusted { .. }) { untrusted + 1 } else { 0 };
+            // One wrong address must not hide the real servers.
+            let may_retry = again(&why) || (1..self.servers.len()).contains(&untrusted);
+            // Every server gets one attempt, even if one that hangs has used up the time.
+            let has_time = tries + 1 < self.servers.len() || Instant::now() < deadline;
+            if !(may_retry && has_time) {
+                return Err(why);
+            }
+            if tries + 1 == self.servers.len() {
+                info!(%why, "waiting for a server");
             }
             tokio::time::sleep(RETRY).await;
         }

@@ -6,7 +6,7 @@
 //! server's certificate is verified as usual. So a token is never sent to anybody else.
 
 use http_client::tls::Presented;
-use rustls::{Error, RootCertStore};
+use rustls::{Error, RootCertStore, pki_types::CertificateDer};
 
 use super::token::hash;
 
@@ -20,12 +20,41 @@ pub(super) fn verify(pinned: &str, presented: &Presented<'_>) -> Result<(), Erro
     presented.verify(&roots)
 }
 
+/// The cluster's CAs as PEM, from the chain of a server that has completed a handshake under [`verify`].
+///
+/// The pinned CA has signed the server's key, and that key has authenticated the chain, so no API object is involved (invariant C10).
+/// The chain ends with the CAs that the server trusts, of which there are two during a rotation. The cross certificates before them are
+/// skipped, because they hold the keys of retired CAs.
+pub(super) fn authorities(pinned: &str, chain: &[CertificateDer<'_>]) -> String {
+    let blocks = chain.iter().skip(1).map(|der| (hash(der) == pinned, api::pem::encode("CERTIFICATE", der)));
+    blocks
+        .skip_while(|(is_pinned, pem)| !is_pinned && !apiserver::pki::is_issued_by(pem, pem))
+        .map(|(_, pem)| pem)
+        .collect()
+}
+
 #[cfg(test)]
 mod tests {
-    use rustls::pki_types::{CertificateDer, ServerName, UnixTime, pem::PemObject};
+    use rustls::pki_types::{ServerName, UnixTime, pem::PemObject};
 
     use super::*;
     use crate::pki::Pki;
+
+    #[test]
+    fn either_ca_of_a_rotation_leads_to_both_and_never_to_a_retired_one() {
+        let retired = apiserver::pki::Authority::create("retired").unwrap();
+        let (old, old_cross) = retired.successor("old").unwrap();
+        let (new, new_cross) = old.successor("new").unwrap();
+        let leaf = new.issue_server("s", &[], &["localhost".to_owned()], &[]).unwrap().certificate;
+        let (old, new) = (old.certificate(), new.certificate());
+        let both = format!("{old}{new}");
+        for (pinned, trusted) in [(old, both.as_str()), (new, both.as_str()), (new, new)] {
+            let text = format!("{leaf}{new_cross}{old_cross}{trusted}");
+            let chain: Vec<_> = api::pem::certificates(&text).collect();
+            let pinned = hash(&api::pem::certificates(pinned).next().unwrap());
+            assert_eq!(authorities(&pinned, &chain), trusted);
+        }
+    }
 
     #[test]
     fn to_show_the_authority_is_not_enough() {

@@ -209,7 +209,7 @@ async fn join(mut options: ServerOptions, invitation: &Invitation) -> Result<Joi
         return Err(Error::Port(cluster.port));
     }
     let keys = options.pki_dir.clone();
-    if read(&keys.join("ca.crt"))?.is_some_and(|ca| ca != cluster.ca) {
+    if read(&keys.join("ca.crt"))?.is_some_and(|ca| !invitation.token.is_of(&ca)) {
         return Err(Error::ForeignKeys(keys));
     }
     let peer_url = options.peer_url().unwrap_or_default();

@@ -6,7 +6,7 @@ use client::{Client, grpc::Remote, typed::Deletion};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::{
     certificates::v1::CertificateSigningRequest,
-    core::v1::{Node, Secret},
+    core::v1::{ConfigMap, Node, Secret},
 };
 use kontiki::{ControlPlane, Options};
 use tempfile::TempDir;
@@ -250,4 +250,25 @@ async fn a_node_registers_once_with_its_taints_and_can_be_revoked() {
     let refused = async { while !ask().await.is_err_and(|why| why.is(401)) {} };
     tokio::time::timeout(std::time::Duration::from_secs(30), refused).await.unwrap();
     cluster.server.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_forged_cluster_info_adds_no_ca_and_does_not_hide_the_real_server() {
+    let (cluster, stranger) = (Cluster::start().await, Cluster::start().await);
+    let (token, ca) = (cluster.token(Role::Node).await, cluster.server.pki().ca().to_owned());
+    let (_, mut forged) = cluster.invitation(&token).unwrap().accept().await.unwrap();
+    forged.ca += stranger.server.pki().ca();
+    forged.servers.insert(0, stranger.server.address());
+    cluster
+        .server
+        .client()
+        .merge::<ConfigMap>("kube-public", "cluster-info", &forged.config_map())
+        .await
+        .unwrap();
+
+    let options = cluster.join(1, "n1", &token).await.unwrap();
+    assert_eq!(options.servers.len(), 2, "the node has read the forged object");
+    assert_eq!(std::fs::read_to_string(&options.ca).unwrap(), ca);
+    cluster.server.stop().await.unwrap();
+    stranger.server.stop().await.unwrap();
 }

@@ -77,6 +77,11 @@ async fn scenario() {
     let new = Pki::load(&data.join("pki")).unwrap();
     assert!(new.ca() == new.signer() && new.ca() != old.ca() && new.store_ca() != old.store_ca());
     assert_eq!(std::fs::read_to_string(&options.ca).unwrap(), new.ca());
+    let token =
+        Tokens::of(&data, Some(server.address().port())).unwrap().create(Role::Node, None, "").await.unwrap();
+    let late = NodeOptions::new("n2", [192, 0, 2, 2].into(), &dir.path().join("n2"));
+    let late = prepare(late, Some(Invitation { address: server.url(), token })).await.unwrap();
+    assert_eq!(std::fs::read_to_string(&late.ca).unwrap(), new.ca(), "a new node trusts a retired CA");
     assert!(is_let_in(&crate::http::Client::new(&options.tls().unwrap()).unwrap(), &server).await);
     assert!(!is_let_in(&old_node, &server).await);
     while admin.get::<ConfigMap>("default", "kube-root-ca.crt").await.unwrap().data.unwrap()["ca.crt"]
