@@ -256,7 +256,7 @@ impl Renewals {
                 before.get(name).filter(|(last, _)| last == renewed).map_or(0, |(_, rounds)| rounds + 1);
             self.0.insert(name.to_owned(), (renewed.clone(), rounds));
             let address = api::meta::annotation(lease, "kontiki.io/address")?.parse().ok()?;
-            (rounds < lease["spec"]["leaseDurationSeconds"].as_u64()?).then_some(address)
+            (rounds < lease["spec"]["leaseDurationSeconds"].as_u64()?.min(LONE_LIFETIME_S)).then_some(address)
         };
         leases.iter().filter_map(address_if_live).collect()
     }
@@ -265,6 +265,16 @@ impl Renewals {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_lease_cannot_extend_its_own_lifetime() {
+        let leases = [json!({
+            "metadata": {"name": "a", "annotations": {"kontiki.io/address": "127.0.0.1:6443"}},
+            "spec": {"leaseDurationSeconds": 999_999},
+        })];
+        let mut renewals = Renewals::default();
+        assert!((0..=LONE_LIFETIME_S).any(|_| renewals.observe(&leases).is_empty()));
+    }
 
     #[test]
     fn a_server_is_live_while_its_lease_changes_whatever_its_clock_says() {

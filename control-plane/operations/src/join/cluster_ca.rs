@@ -62,6 +62,11 @@ impl Announcement {
             let Some(trusted) = endorsed(&self.trusted, &current, &self.cross) else {
                 return Err(Error::UnendorsedCa);
             };
+            // A bundle can be endorsed and still lack the CA that the servers use. The node could not learn of a correction then.
+            let tls = client::grpc::ClientTls { ca: trusted.clone().into_bytes(), ..options.tls()? };
+            let mut trial = signing::session(options)?;
+            trial.http = crate::http::Client::new(&tls)?;
+            trial.call(|api| async move { api.find::<Node>("", &options.name).await.map(drop) }).await?;
             write_private(&options.ca, trusted.as_bytes())?;
         }
         for usage in [Usage::Client, Usage::Serving] {

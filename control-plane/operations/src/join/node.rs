@@ -57,6 +57,10 @@ pub struct Joined {
     address: IpAddr,
     /// The settings of its cluster.
     pub cluster: Settings,
+    /// The URL of a server that has answered this node. It stays in use until a server of a newer list has answered, so a wrong list
+    /// cannot cut the node off.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) last_working: Option<String>,
 }
 
 impl Joined {
@@ -71,7 +75,18 @@ impl Joined {
 
     /// The node whose data directory this was read from.
     pub fn options(&self, data_dir: &Path) -> NodeOptions {
-        NodeOptions { servers: self.cluster.urls(), ..NodeOptions::new(&self.name, self.address, data_dir) }
+        NodeOptions { servers: self.urls(), ..NodeOptions::new(&self.name, self.address, data_dir) }
+    }
+
+    /// Whether the cluster's list includes the server that is known to work.
+    pub(super) fn is_list_confirmed(&self) -> bool {
+        self.last_working.as_ref().is_some_and(|url| self.cluster.urls().contains(url))
+    }
+
+    pub(super) fn urls(&self) -> Vec<String> {
+        let mut urls = self.cluster.urls();
+        urls.extend(self.last_working.clone().filter(|_| !self.is_list_confirmed()));
+        urls
     }
 
     pub(super) fn configure(&self, given: &NodeOptions) -> NodeOptions {
@@ -164,7 +179,7 @@ async fn join(options: &NodeOptions, invitation: &Invitation, validate: &Validat
         given if given.is_loopback() => invitation.own_address(&cluster, FLAG).await?,
         given => given,
     };
-    let mut joined = Joined { name, address, cluster };
+    let mut joined = Joined { name, address, cluster, last_working: None };
     let options = joined.configure(options);
     validate(&joined)?;
     identity::reset(&options.data_dir)?;

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use apiserver::pki::Authority;
 use client::{Client, grpc::Remote, typed::Deletion};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::{
@@ -12,7 +13,9 @@ use kontiki::{ControlPlane, Options};
 use tempfile::TempDir;
 
 use super::{
-    Error, Invitation, Token, node,
+    Error, Invitation, Token,
+    cluster_ca::Announcement,
+    node,
     revocation::{Revocations, Revoked},
     server,
     signing::Usage,
@@ -271,4 +274,33 @@ async fn a_forged_cluster_info_adds_no_ca_and_does_not_hide_the_real_server() {
     assert_eq!(std::fs::read_to_string(&options.ca).unwrap(), ca);
     cluster.server.stop().await.unwrap();
     stranger.server.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn forged_servers_and_cas_do_not_replace_the_working_ones() {
+    let cluster = Cluster::start().await;
+    let options = cluster.join(1, "n1", &cluster.token(Role::Node).await).await.unwrap();
+    let upkeep = Upkeep::new(&options, remote(&options)).unwrap();
+    let confirmed = async { while !upkeep.probe_servers().await {} };
+    tokio::time::timeout(std::time::Duration::from_secs(30), confirmed).await.unwrap();
+    let after_restart =
+        || node::Joined::read(&options.data_dir).unwrap().unwrap().options(&options.data_dir).servers;
+    let open_port = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    upkeep.set_servers(&[open_port.local_addr().unwrap()]).await;
+    assert!(after_restart().contains(&options.servers[0]));
+    upkeep.set_servers(&[cluster.server.address()]).await;
+    assert_eq!(after_restart(), options.servers);
+
+    let pki = cluster.server.pki();
+    let (unused, cross) = Authority::from_pem(pki.ca(), pki.ca_key()).unwrap().successor("next").unwrap();
+    // Some PEM parsers end a line at a carriage return, and others do not.
+    let foreign = Authority::create("foreign").unwrap().certificate().replace('\n', "\r");
+    let ambiguous = format!("{}{foreign}\n{}", pki.ca(), pki.ca().split_once('\n').unwrap().1);
+    for trusted in [unused.certificate().to_owned(), ambiguous, String::new()] {
+        let forged =
+            Announcement { generation: "1".to_owned(), trusted, cross: cross.clone(), signer: String::new() };
+        Box::pin(forged.adopt(&options, &|| Ok(()))).await.unwrap_err();
+        assert_eq!(std::fs::read_to_string(&options.ca).unwrap(), pki.ca());
+    }
+    cluster.server.stop().await.unwrap();
 }

@@ -42,6 +42,8 @@ const FOLLOW_CHECK: Duration = Duration::from_millis(500);
 const CONTACT_CHECK: Duration = Duration::from_secs(10);
 /// How long each server has for that.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How many servers of a new list are probed.
+const PROBES_MAX: usize = 8;
 /// Time between two attempts while none does.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
 /// Longest time between two requests for a certificate that is denied. Each leaves an object for an hour.
@@ -86,7 +88,8 @@ impl Upkeep {
             () = Box::pin(self.follow_ca(&informers)) => Ok(()),
             () = Box::pin(self.rediscover(&informers)) => Ok(()),
             () = Box::pin(self.certify_address()) => Ok(()),
-            left = self.follow(&informers) => Err(left),
+            () = Box::pin(self.confirm_servers()) => Ok(()),
+            left = Box::pin(self.follow(&informers)) => Err(left),
         }
     }
 
@@ -174,7 +177,7 @@ impl Upkeep {
             let live = slices.find("default", "kubernetes").map(|slice| servers(&slice)).unwrap_or_default();
             // Only a change counts: the informer keeps its old list while no server answers.
             if live != last {
-                self.set_servers(&live);
+                self.set_servers(&live).await;
                 last = live;
             }
             tokio::time::sleep(FOLLOW_CHECK).await;
@@ -190,7 +193,9 @@ impl Upkeep {
         loop {
             let is_lost = std::mem::take(&mut is_first) || self.reachable_server().await.is_none();
             // What takes connections at a server's old address may not be that server.
-            let must_ask = is_lost || slices.find("default", "kubernetes").is_none();
+            let must_ask = is_lost
+                || self.unconfirmed_servers().is_some()
+                || slices.find("default", "kubernetes").is_none();
             let failure = if must_ask { self.ask_for_servers(&address).await.err() } else { None };
             if let (Some(why), false) = (&failure, is_reported) {
                 warn!(
@@ -210,7 +215,7 @@ impl Upkeep {
         let api = session.http.objects(&address).await?;
         crate::identity::verify(&api, &options.data_dir, &options.name).await?;
         let slice: EndpointSlice = api.get("default", "kubernetes").await?;
-        self.set_servers(&servers(&slice));
+        self.set_servers(&servers(&slice)).await;
         Ok(())
     }
 
@@ -254,15 +259,55 @@ impl Upkeep {
         None
     }
 
-    fn set_servers(&self, live: &[SocketAddr]) {
+    pub(super) async fn set_servers(&self, live: &[SocketAddr]) {
         let (Some(joined), Some(first)) = (&self.joined, live.first()) else { return };
-        let mut joined = joined.lock();
-        if joined.cluster.servers == live {
-            return;
+        {
+            let mut joined = joined.lock();
+            if joined.cluster.servers == live {
+                return;
+            }
+            (joined.cluster.servers, joined.cluster.port) = (live.to_vec(), first.port());
         }
         info!(servers = ?live, "the servers have changed");
-        (joined.cluster.servers, joined.cluster.port) = (live.to_vec(), first.port());
-        self.options.lock().servers = joined.cluster.urls();
+        self.probe_servers().await;
+        self.apply_servers();
+    }
+
+    /// Repeats the probe while no listed server has answered. Never ends.
+    async fn confirm_servers(&self) {
+        loop {
+            if self.probe_servers().await {
+                self.apply_servers();
+            }
+            tokio::time::sleep(CONTACT_CHECK).await;
+        }
+    }
+
+    /// The URLs of the listed servers, unless one of them is known to work.
+    fn unconfirmed_servers(&self) -> Option<Vec<String>> {
+        let joined = self.joined.as_ref()?.lock();
+        (!joined.is_list_confirmed()).then(|| joined.cluster.urls())
+    }
+
+    /// Looks for a working server in an unconfirmed list. Returns whether it found one.
+    pub(super) async fn probe_servers(&self) -> bool {
+        let (Some(joined), Some(urls)) = (&self.joined, self.unconfirmed_servers()) else { return false };
+        let options = self.options.lock().clone();
+        for url in urls.into_iter().take(PROBES_MAX) {
+            if matches!(
+                tokio::time::timeout(PROBE_TIMEOUT, Box::pin(probe(&options, &url))).await,
+                Ok(Ok(()))
+            ) {
+                joined.lock().last_working = Some(url);
+                return true;
+            }
+        }
+        false
+    }
+
+    fn apply_servers(&self) {
+        let Some(joined) = self.joined.as_ref().map(Mutex::lock) else { return };
+        self.options.lock().servers = joined.urls();
         let dir = self.options.lock().data_dir.clone();
         if let Err(why) = self.reconnect().and_then(|()| joined.write(&dir)) {
             warn!(error = chain(&why), "the new list of servers could not be kept");
@@ -273,6 +318,13 @@ impl Upkeep {
         let options = self.options.lock();
         Ok(self.remote.replace(&options.servers, &options.tls()?)?)
     }
+}
+
+/// Makes a request the way the agent does. An open port, or even a valid certificate, does not prove that the API is there.
+async fn probe(options: &NodeOptions, url: &str) -> Result<(), Error> {
+    let remote = Remote::connect(&[url.to_owned()], &options.tls()?)?;
+    client::Client::new(Arc::new(remote)).find::<EndpointSlice>("default", "kubernetes").await?;
+    Ok(())
 }
 
 /// The servers behind the service `default/kubernetes`.
