@@ -6,12 +6,13 @@
 //! when its Lease has not changed for ten seconds (invariant C7). No clocks are compared, and only time in which this server
 //! could read the store counts.
 
-use std::{collections::BTreeMap, io, net::SocketAddr, time::Duration};
+use std::{collections::BTreeMap, io, net::SocketAddr, sync::Arc, time::Duration};
 
 use api::{
     GroupVersionResource, Reason, Status,
     identity::{CERTIFIED_ADDRESSES, SERVER_LEASE},
     objects::{Scope, Target},
+    protected::{Protected, SERVERS},
 };
 use futures::future::{BoxFuture, join_all};
 use jiff::Timestamp;
@@ -151,8 +152,10 @@ impl Presence {
         let options =
             ListOptions { label_selector: format!("{SERVER_LEASE}=true"), ..ListOptions::default() };
         let leases = self.registry.list(&scope, &options).await?.items;
-        let leases: Vec<Value> =
-            leases.iter().filter_map(|lease| serde_json::from_slice(&lease.json.bytes()).ok()).collect();
+        let leases: Vec<Protected<Value>> = leases
+            .iter()
+            .filter_map(|lease| SERVERS.accept(Arc::new(serde_json::from_slice(&lease.json.bytes()).ok()?)))
+            .collect();
         let renewing = self.renewals.observe(&leases).into_iter();
         let others: Vec<SocketAddr> = renewing.filter(|address| *address != self.address).collect();
         let if_listening = |address| if_listening(self.connect, address);
@@ -248,9 +251,9 @@ struct Renewals(BTreeMap<String, (Value, u64)>);
 
 impl Renewals {
     /// Takes the Leases of one round, and gives the addresses of the servers that still renew theirs.
-    fn observe(&mut self, leases: &[Value]) -> Vec<SocketAddr> {
+    fn observe(&mut self, leases: &[Protected<Value>]) -> Vec<SocketAddr> {
         let before = std::mem::take(&mut self.0);
-        let address_if_live = |lease: &Value| {
+        let address_if_live = |lease: &Protected<Value>| {
             let (name, renewed) = (api::meta::name(lease), &lease["spec"]["renewTime"]);
             let rounds =
                 before.get(name).filter(|(last, _)| last == renewed).map_or(0, |(_, rounds)| rounds + 1);
@@ -266,12 +269,15 @@ impl Renewals {
 mod tests {
     use super::*;
 
+    fn lease(spec: &Value) -> Protected<Value> {
+        let annotations = json!({"kontiki.io/address": "127.0.0.1:6443"});
+        let metadata = json!({"namespace": NAMESPACE, "name": lease_name("a"), "labels": {SERVER_LEASE: "true"}, "annotations": annotations});
+        SERVERS.accept(Arc::new(json!({"kind": "Lease", "metadata": metadata, "spec": spec}))).unwrap()
+    }
+
     #[test]
     fn a_lease_cannot_extend_its_own_lifetime() {
-        let leases = [json!({
-            "metadata": {"name": "a", "annotations": {"kontiki.io/address": "127.0.0.1:6443"}},
-            "spec": {"leaseDurationSeconds": 999_999},
-        })];
+        let leases = [lease(&json!({"leaseDurationSeconds": 999_999}))];
         let mut renewals = Renewals::default();
         assert!((0..=LONE_LIFETIME_S).any(|_| renewals.observe(&leases).is_empty()));
     }
@@ -280,11 +286,9 @@ mod tests {
     fn a_server_is_live_while_its_lease_changes_whatever_its_clock_says() {
         let mut renewals = Renewals::default();
         let mut is_live = |renewed: &str| {
-            let lease = json!({
-                "metadata": {"name": "a", "annotations": {"kontiki.io/address": "127.0.0.1:6443"}},
-                "spec": {"renewTime": renewed, "leaseDurationSeconds": LIFETIME_S},
-            });
-            !renewals.observe(&[lease, json!({})]).is_empty()
+            let spec = json!({"renewTime": renewed, "leaseDurationSeconds": LIFETIME_S});
+            let damaged = json!({"kind": "Lease", "metadata": {"namespace": NAMESPACE, "labels": {SERVER_LEASE: "true"}}});
+            !renewals.observe(&[lease(&spec), SERVERS.accept(Arc::new(damaged)).unwrap()]).is_empty()
         };
         assert!((0..LIFETIME_S).all(|_| is_live("2999-01-01T00:00:00.000000Z")));
         assert!(!is_live("2999-01-01T00:00:00.000000Z"));

@@ -4,10 +4,11 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::Node;
+use api::protected::{CLUSTER_CA, Protected};
+use k8s_openapi::api::core::v1::{ConfigMap, Node};
 
 /// Where the ConfigMap is.
-pub(crate) const NAMESPACE: &str = "kube-system";
+pub(crate) const NAMESPACE: &str = CLUSTER_CA.namespace;
 /// Annotation of a Node: the generation that the node uses.
 pub(crate) const CONFIRMED: &str = "kontiki.io/ca-generation";
 /// Time for new tunnels to open, and for requests in the old ones to end. Once all nodes have confirmed, servers close the old ones.
@@ -33,8 +34,9 @@ impl Announcement {
         entries.map(|(key, text)| (key.to_owned(), text)).into()
     }
 
-    pub(crate) fn of(data: &BTreeMap<String, String>) -> Self {
-        let text = |key: &str| data.get(key).cloned().unwrap_or_default();
+    pub(crate) fn of(config_map: &Protected<ConfigMap>) -> Self {
+        let text =
+            |key: &str| config_map.data.as_ref().and_then(|data| data.get(key)).cloned().unwrap_or_default();
         Self {
             generation: text("generation"),
             trusted: text("ca.crt"),

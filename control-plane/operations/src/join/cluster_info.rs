@@ -7,7 +7,10 @@ use std::{
     time::Duration,
 };
 
-use api::Cidrs;
+use api::{
+    Cidrs, Reason, Status,
+    protected::{CLUSTER_INFO, Protected},
+};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use k8s_openapi::api::core::v1::ConfigMap;
 use serde::{Deserialize, Serialize};
@@ -17,8 +20,8 @@ use tokio::time::{Instant, sleep};
 use super::{Error, address::Network};
 use crate::ServerOptions;
 
-pub(crate) const NAMESPACE: &str = "kube-public";
-pub(crate) const NAME: &str = "cluster-info";
+pub(crate) const NAMESPACE: &str = CLUSTER_INFO.namespace;
+pub(crate) const NAME: &str = CLUSTER_INFO.name;
 /// Longest wait for the ConfigMap to be published, and the interval between reads.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(30);
 const PUBLISH_POLL: Duration = Duration::from_millis(200);
@@ -104,21 +107,30 @@ impl Settings {
     }
 
     /// Those in the ConfigMap.
-    pub(crate) fn of(config_map: &ConfigMap) -> Result<Self, Error> {
+    pub(crate) fn of(config_map: &Protected<ConfigMap>) -> Result<Self, Error> {
         let settings = config_map.data.as_ref().and_then(|data| data.get("settings"));
         serde_json::from_str(settings.map_or("", String::as_str)).map_err(Error::ClusterInfo)
     }
 }
 
 /// Reads the ConfigMap, and waits for it if necessary: the first server becomes ready shortly before it publishes it.
-pub(crate) async fn read(client: &client::Client) -> Result<ConfigMap, client::Error> {
+pub(crate) async fn read(client: &client::Client) -> Result<Protected<ConfigMap>, client::Error> {
     let deadline = Instant::now() + PUBLISH_TIMEOUT;
     loop {
-        match client.get::<ConfigMap>(NAMESPACE, NAME).await {
+        match get(client).await {
             Err(why) if why.is_not_found() && Instant::now() < deadline => sleep(PUBLISH_POLL).await,
             result => return result,
         }
     }
+}
+
+/// Reads the ConfigMap once.
+pub(super) async fn get(client: &client::Client) -> Result<Protected<ConfigMap>, client::Error> {
+    client.protected(&CLUSTER_INFO).await?.ok_or_else(|| client::Error::Api {
+        doing: "get",
+        what: format!("configmap {NAMESPACE}/{NAME}"),
+        source: Box::new(Status::failure(Reason::NotFound, "cluster-info is not published yet")),
+    })
 }
 
 #[cfg(test)]

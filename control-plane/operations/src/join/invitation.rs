@@ -55,7 +55,7 @@ impl Invitation {
         let session = Session { http, servers: vec![self.server()] };
         // A server that has just started knows neither the roles nor the ConfigMap yet.
         let is_early = |why: &crate::http::Error| why.is_transient() || why.is(403) || why.is(404);
-        let read = |api: Client| async move { api.get(cluster_info::NAMESPACE, cluster_info::NAME).await };
+        let read = |api: Client| async move { cluster_info::get(&api).await };
         let mut settings = match session.call_while(is_early, read).await {
             Ok(found) => Settings::of(&found)?,
             Err(why) if why.is(401) => return Err(Error::TokenRejected(self.token.id.clone())),

@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use api::protected::{CLUSTER_CA, SERVER_ENDPOINTS};
 use client::{Informers, backoff::Backoff, clock::Reading, error::chain, grpc::Remote, informer::Selection};
 use jiff::Timestamp;
 use k8s_openapi::api::{core::v1::ConfigMap, discovery::v1::EndpointSlice};
@@ -20,7 +21,7 @@ use tracing::{info, warn};
 
 use super::{
     Error,
-    cluster_ca::{self, Announcement},
+    cluster_ca::Announcement,
     invitation::{Session, host_and_port},
     node::{self, Joined},
     signing::{self, Usage},
@@ -143,18 +144,13 @@ impl Upkeep {
 
     /// Takes each phase of a rotation of the cluster CA into use. Never ends.
     async fn follow_ca(&self, informers: &Informers) {
-        let (namespace, name) = (cluster_ca::NAMESPACE, apiserver::pki::CA_CONFIG_MAP);
-        let selection = Selection {
-            namespace: namespace.to_owned(),
-            ..Selection::of_fields(&format!("metadata.name={name}"))
-        };
         // Separate, so that other informers do not wait for this one to sync.
-        let config_maps = informers.separate().select::<ConfigMap>(selection);
+        let config_maps = informers.separate().select::<ConfigMap>(Selection::of_row(&CLUSTER_CA));
         let mut changes = config_maps.changes();
         loop {
             changes.next().await;
-            while let Some(data) = config_maps.find(namespace, name).and_then(|found| found.data.clone()) {
-                let (announcement, options) = (Announcement::of(&data), self.options.lock().clone());
+            while let Some(found) = config_maps.protected(&CLUSTER_CA) {
+                let (announcement, options) = (Announcement::of(&found), self.options.lock().clone());
                 let reconnect = || self.reconnect();
                 let Err(why) = Box::pin(announcement.adopt(&options, &reconnect)).await else {
                     info!(generation = announcement.generation, "the node uses the announced cluster CA");
@@ -174,7 +170,7 @@ impl Upkeep {
         let (slices, dir) = (informers.get::<EndpointSlice>(), self.options.lock().data_dir.clone());
         let mut last = Vec::new();
         while !node::has_left(&dir) {
-            let live = slices.find("default", "kubernetes").map(|slice| servers(&slice)).unwrap_or_default();
+            let live = slices.protected(&SERVER_ENDPOINTS).map(|slice| servers(&slice)).unwrap_or_default();
             // Only a change counts: the informer keeps its old list while no server answers.
             if live != last {
                 self.set_servers(&live).await;
@@ -214,8 +210,8 @@ impl Upkeep {
         let (session, address) = (signing::session(&options)?, host_and_port(address));
         let api = session.http.objects(&address).await?;
         crate::identity::verify(&api, &options.data_dir, &options.name).await?;
-        let slice: EndpointSlice = api.get("default", "kubernetes").await?;
-        self.set_servers(&servers(&slice)).await;
+        let slice = api.protected::<EndpointSlice>(&SERVER_ENDPOINTS).await?;
+        self.set_servers(&slice.map(|slice| servers(&slice)).unwrap_or_default()).await;
         Ok(())
     }
 

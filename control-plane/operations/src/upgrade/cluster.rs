@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use api::protected::{Protected, SERVERS};
 use client::{Client, refs};
 use k8s_openapi::api::{
     coordination::v1::Lease,
@@ -44,11 +45,11 @@ impl Cluster {
     /// Adds to the members of the store what their Leases, the ConfigMap `cluster-info` and the Nodes say.
     pub async fn observe(client: &Client, members: &Servers) -> Result<Self, client::Error> {
         let selector = format!("{}=true", api::identity::SERVER_LEASE);
-        let leases: Vec<Lease> = client.list("kube-system", &selector).await?;
+        let leases = client.list_protected::<Lease>(&SERVERS, &selector).await?;
         let nodes: Vec<v1::Node> = client.list("", "").await?;
         let published = live_addresses(&cluster_info::read(client).await?);
         let is_live = |name: &str| {
-            let lease = leases.iter().find(|lease| refs::name(*lease) == format!("kontiki-{name}"));
+            let lease = leases.iter().find(|lease| refs::name::<Lease>(lease) == format!("kontiki-{name}"));
             let address =
                 lease.and_then(|lease| lease.metadata.annotations.as_ref()?.get("kontiki.io/address"));
             address.is_some_and(|address| published.contains(address))
@@ -92,7 +93,7 @@ impl Cluster {
 }
 
 /// The addresses of the live servers in the ConfigMap `cluster-info`.
-pub(super) fn live_addresses(cluster_info: &ConfigMap) -> Vec<String> {
+pub(super) fn live_addresses(cluster_info: &Protected<ConfigMap>) -> Vec<String> {
     // Only this field is decoded: a newer server may publish settings that this version rejects.
     #[derive(serde::Deserialize)]
     struct Published {

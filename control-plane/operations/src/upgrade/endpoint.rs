@@ -9,9 +9,9 @@
 //! A node is the machine that its certificate names. A member of `system:masters` is the server that it names with `server=`, or
 //! else the one that it asks.
 
-use std::{collections::BTreeMap, fs::File, os::unix::fs::FileExt, time::Duration};
+use std::{collections::BTreeMap, fs::File, os::unix::fs::FileExt, sync::Arc, time::Duration};
 
-use api::{GroupVersionResource, Reason, Status, objects::Target};
+use api::{GroupVersionResource, Reason, Status, objects::Target, protected::CLUSTER_INFO};
 use apiserver::endpoint::{self, Query, Request};
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -84,12 +84,13 @@ impl Endpoint {
         let config_maps = GroupVersionResource::new("", "v1", "configmaps");
         let target = Target::new(config_maps, cluster_info::NAMESPACE, cluster_info::NAME);
         let cluster_info = self.registry.get(&target, "").await?;
-        let cluster_info = serde_json::from_slice(&cluster_info).map_err(Status::internal)?;
+        let cluster_info =
+            CLUSTER_INFO.accept(Arc::new(serde_json::from_slice(&cluster_info).map_err(Status::internal)?));
         let instruction = Instruction {
             target: upgrade.target_of(&machine),
             spec: Spec { machines: Default::default(), backup: String::new(), ..upgrade.spec.clone() },
             report: upgrade.status.reports.get(&machine).cloned(),
-            servers: cluster::live_addresses(&cluster_info),
+            servers: cluster_info.as_ref().map(cluster::live_addresses).unwrap_or_default(),
             machine,
         };
         Ok(json!(instruction).to_string().into())
