@@ -12,6 +12,7 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use crate::{
     Member, Server,
     cluster_info::{self, ClusterInfo},
+    limits::HUB_TIMEOUT,
     membership::{HubAccess, Membership},
     names::CLUSTER_CA,
 };
@@ -45,11 +46,37 @@ impl Reconcile for Controller {
         let stored = Membership::read(&self.client).await?.and_then(|membership| membership.hub);
         let Some(stored) = stored else { return Ok(After::Change) };
         let current = self.current(stored.clone())?;
-        if current != stored {
-            Membership::update(&self.client, |membership| membership.hub = Some(current)).await?;
+        for candidate in candidates(&stored, &current) {
+            if Box::pin(reaches_hub(&candidate)).await {
+                let is_complete = candidate == current;
+                let change = |membership: &mut Membership| {
+                    if let Some(hub) = &mut membership.hub {
+                        (hub.servers, hub.ca) = (candidate.servers, candidate.ca);
+                    }
+                };
+                Membership::update(&self.client, change).await?;
+                return Ok(if is_complete { After::Change } else { After::Delay(HUB_TIMEOUT) });
+            }
         }
-        Ok(After::Change)
+        Ok(if current == stored { After::Change } else { After::Delay(HUB_TIMEOUT) })
     }
+}
+
+/// The changes to try, in order. A wrong server list must not make the member miss a CA rotation, nor the reverse.
+fn candidates(stored: &HubAccess, current: &HubAccess) -> Vec<HubAccess> {
+    let only_ca = HubAccess { servers: stored.servers.clone(), ..current.clone() };
+    let only_servers = HubAccess { ca: stored.ca.clone(), ..current.clone() };
+    let mut all = vec![current.clone(), only_ca, only_servers];
+    all.retain(|candidate| candidate != stored);
+    all.dedup();
+    all
+}
+
+/// A member that stored an unusable configuration could never read a correction (invariant C10).
+async fn reaches_hub(access: &HubAccess) -> bool {
+    let Ok(remote) = access.connect() else { return false };
+    let hub = Client::new(Arc::new(remote));
+    tokio::time::timeout(HUB_TIMEOUT, ClusterInfo::read(&hub)).await.is_ok_and(|read| read.is_ok())
 }
 
 impl Controller {
