@@ -4,19 +4,22 @@
 //!
 //! Both are recorded in ConfigMaps, which every server follows. A server that has not read them yet serves nothing but health checks.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use api::{
     GroupVersionResource, Status,
     certificates::Certificate,
-    identity::{self, LEFT_NAMESPACE},
+    identity,
     objects::Scope,
+    protected::{DEPARTED_NODES, Protected, REVOCATIONS, Row},
     revocation::{self, List},
 };
-use bytes::Bytes;
 use futures::StreamExt as _;
 use registry::{EventKind, Registry, WatchOptions};
-use serde::Deserialize;
+use serde_json::Value;
 use tokio::sync::watch;
 
 use super::Identity;
@@ -36,13 +39,8 @@ struct State {
     departed: Option<BTreeSet<String>>,
 }
 
-/// ConfigMaps as JSON, by name.
-type ConfigMaps = BTreeMap<String, Bytes>;
-
-#[derive(Default, Deserialize)]
-struct ConfigMap {
-    data: Option<BTreeMap<String, String>>,
-}
+/// ConfigMaps by name.
+type ConfigMaps = BTreeMap<String, Protected<Value>>;
 
 impl Revocations {
     /// Whether both records were read once.
@@ -96,9 +94,9 @@ impl Revocations {
     /// Follows the records, and never ends. `on_departure` is called after the departed nodes have changed.
     pub async fn follow(&self, registry: &Registry, on_departure: impl Fn() + Sync) {
         let certificates = |all: &ConfigMaps| {
-            let stored =
-                all.get(revocation::NAME).and_then(|json| serde_json::from_slice::<ConfigMap>(json).ok());
-            let list = Some(List::read(&stored.unwrap_or_default().data.unwrap_or_default()));
+            let data: Option<BTreeMap<String, String>> =
+                all.get(revocation::NAME).and_then(|map| serde_json::from_value(map["data"].clone()).ok());
+            let list = Some(List::read(&data.unwrap_or_default()));
             self.0.send_modify(|state| state.certificates = list);
         };
         let departed = |all: &ConfigMaps| {
@@ -107,8 +105,8 @@ impl Revocations {
         };
         let by_name = format!("metadata.name={}", revocation::NAME);
         tokio::join!(
-            follow(registry, revocation::NAMESPACE, &by_name, &certificates),
-            follow(registry, LEFT_NAMESPACE, "", &departed),
+            follow(registry, &REVOCATIONS, &by_name, &certificates),
+            follow(registry, &DEPARTED_NODES, "", &departed),
         );
     }
 }
@@ -117,11 +115,11 @@ fn is_known(state: &State) -> bool {
     state.certificates.is_some() && state.departed.is_some()
 }
 
-/// Tells what some ConfigMaps of a namespace are: once they are read, and after each change. While the watch is lost, what was told last holds.
-async fn follow(registry: &Registry, namespace: &str, fields: &str, tell: &(dyn Fn(&ConfigMaps) + Sync)) {
+/// Tells what the ConfigMaps of a row are: once they are read, and after each change. While the watch is lost, what was told last holds.
+async fn follow(registry: &Registry, row: &Row, fields: &str, tell: &(dyn Fn(&ConfigMaps) + Sync)) {
     let scope = Scope {
         resource: GroupVersionResource::new("", "v1", "configmaps"),
-        namespace: namespace.to_owned(),
+        namespace: row.namespace.to_owned(),
     };
     let options = WatchOptions {
         field_selector: fields.to_owned(),
@@ -138,7 +136,10 @@ async fn follow(registry: &Registry, namespace: &str, fields: &str, tell: &(dyn 
                     (EventKind::Bookmark, _) | (_, None) => continue,
                     (EventKind::Deleted, Some(object)) => drop(all.remove(&object.name)),
                     (EventKind::Added | EventKind::Modified, Some(object)) => {
-                        all.insert(object.name.clone(), object.json.bytes());
+                        match object.tree().ok().and_then(|map| row.accept(Arc::new(map))) {
+                            Some(map) => all.insert(object.name.clone(), map),
+                            None => all.remove(&object.name),
+                        };
                     }
                 }
                 if is_complete {

@@ -108,16 +108,9 @@ fn shared(what: &Attributes) -> Decision {
 /// Every node needs the settings of cluster DNS, the CAs to trust, the list of revoked certificates, the owners of ports and hosts, and
 /// the nodes of the other clusters in a cluster set.
 fn reads_node_settings(what: &Attributes) -> bool {
-    what.is_read_only()
-        && what.namespace == "kube-system"
-        && matches!(
-            what.name.as_str(),
-            "kube-dns"
-                | "kontiki-remote-nodes"
-                | crate::pki::CA_CONFIG_MAP
-                | api::revocation::NAME
-                | api::traffic_claims::NAME
-        )
+    use api::protected::{CLUSTER_CA, DNS, REMOTE_NODES, REVOCATIONS, TRAFFIC_CLAIMS};
+    let rows = [DNS, CLUSTER_CA, REVOCATIONS, TRAFFIC_CLAIMS, REMOTE_NODES];
+    what.is_read_only() && rows.iter().any(|row| what.namespace == row.namespace && what.name == row.name)
 }
 
 fn own_node(name: &str, what: &Attributes) -> Decision {

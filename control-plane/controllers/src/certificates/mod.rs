@@ -64,8 +64,7 @@ pub(crate) fn approver_rights() -> Rights {
             &[rules::NODE_CLIENT, rules::NODE_SERVER],
         )
         .allow(&["create"], "authorization.k8s.io", &["subjectaccessreviews"])
-        // It deletes no Node, but removing the record of a node's departure takes that right.
-        .allow(&["get", "list", "create", "patch", "delete"], "", &["nodes"])
+        .allow(&["get", "list", "create", "patch"], "", &["nodes"])
         .allow(&["list"], "networking.k8s.io", &["servicecidrs"])
         .in_namespace("kube-system", Rights::new().allow(&["list"], "coordination.k8s.io", &["leases"]))
         .in_namespace(

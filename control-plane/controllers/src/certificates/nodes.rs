@@ -4,9 +4,12 @@
 //!
 //! Upstream's approver gives the holder of a bootstrap token any name.
 
+use std::sync::Arc;
+
 use api::{
     certificates::SigningRequest,
     identity::{self, RESERVED},
+    protected::DEPARTED_NODES,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use client::{Client, Error, refs, volumes::annotation};
@@ -68,6 +71,7 @@ async fn reserve(client: &Client, node: &Node) -> Result<Option<String>, Error> 
     let key = |node: &Node| annotation(&node.metadata, JOIN_KEY).map(str::to_owned);
     // A machine that has left may have kept its certificate, and could pass for the next one of its name.
     let left = client.find::<ConfigMap>(LEFT_NAMESPACE, name).await?;
+    let left = left.and_then(|map| DEPARTED_NODES.accept(Arc::new(map)));
     if left.as_ref().is_some_and(|left| annotation(&left.metadata, JOIN_KEY) != key(node).as_deref()) {
         return Ok(Some(format!(
             "another machine was the node {name} and may still have its certificate: choose another name, or free this one \
@@ -84,7 +88,7 @@ async fn reserve(client: &Client, node: &Node) -> Result<Option<String>, Error> 
         )));
     }
     let Some(left) = left else { return Ok(None) };
-    if_found(delete_seen(client, &left).await)?;
+    if_found(delete_seen(client, &*left).await)?;
     Ok(None)
 }
 

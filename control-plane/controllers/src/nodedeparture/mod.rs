@@ -4,6 +4,7 @@
 //! its departure is recorded first: a node that has such a record has no rights at all. The record is removed
 //! when the same machine joins again with a token, or by people.
 
+use api::{identity::LEFT_LABEL, objects::PatchType};
 use async_trait::async_trait;
 use client::{
     Client, Context, Error, Informer, ObjectKey, Queue, Rights,
@@ -13,11 +14,13 @@ use k8s_openapi::{
     api::core::v1::{ConfigMap, Node},
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
+use serde_json::json;
 
 use crate::{
     Options,
     catalog::READ,
     joining::{JOIN_KEY, LEAVING, LEFT_NAMESPACE},
+    limits,
     writes::{delete_seen, if_found},
 };
 
@@ -30,7 +33,7 @@ pub(crate) fn rights() -> Rights {
     Rights::new()
         .allow(READ, "", &["nodes"])
         .allow(&["delete"], "", &["nodes"])
-        .in_namespace(LEFT_NAMESPACE, Rights::new().allow(&["create"], "", &["configmaps"]))
+        .in_namespace(LEFT_NAMESPACE, Rights::new().allow(&["create", "patch"], "", &["configmaps"]))
 }
 
 pub(crate) fn start(context: &Context, _: &Options) {
@@ -57,14 +60,33 @@ impl Reconcile for Controller {
             name: Some(key.name.clone()),
             ..ObjectMeta::default()
         };
-        match self.client.create(&ConfigMap { metadata, ..ConfigMap::default() }).await {
-            Err(error) if !error.is_already_exists() => return Err(error),
-            Ok(_) | Err(_) => {}
+        if !self.record(&key.name, metadata).await? {
+            return Ok(After::Delay(limits::NODE_CACHE_POLL));
         }
         if node.metadata.deletion_timestamp.is_some() {
             return Ok(After::Change);
         }
         if_found(delete_seen(&self.client, &*node).await)?;
         Ok(After::Change)
+    }
+}
+
+impl Controller {
+    /// Writes the record of a departure. Returns false if a ConfigMap that was being deleted had its name.
+    async fn record(&self, name: &str, metadata: ObjectMeta) -> Result<bool, Error> {
+        let record = ConfigMap { metadata, ..ConfigMap::default() };
+        match self.client.create(&record).await {
+            Err(error) if error.is_already_exists() => {}
+            created => return created.map(|_| true),
+        }
+        // Any add-on can create a ConfigMap with this name and immutable data. That must not keep the node in the cluster.
+        let patch = json!([
+            {"op": "add", "path": "/metadata/labels", "value": {LEFT_LABEL: "true"}},
+            {"op": "add", "path": "/metadata/annotations", "value": record.metadata.annotations},
+            {"op": "add", "path": "/metadata/ownerReferences", "value": []},
+            {"op": "add", "path": "/metadata/finalizers", "value": []},
+        ]);
+        let adopted: ConfigMap = self.client.patch(LEFT_NAMESPACE, name, "", PatchType::Json, &patch).await?;
+        Ok(adopted.metadata.deletion_timestamp.is_none())
     }
 }

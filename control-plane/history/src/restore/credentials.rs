@@ -1,36 +1,19 @@
 //! Identifies the objects whose earlier state would undo a revocation. Pure.
 
-use api::{bootstrap_token, identity, meta};
-use serde_json::Value;
+use api::{
+    identity, meta,
+    protected::{self, Restore},
+};
+use serde_json::{Value, json};
 
 use super::plan::Key;
 
-/// Name prefixes of the ConfigMaps and Secrets in `kube-system` that the cluster maintains: join tokens, revoked certificates, trusted
-/// CAs, cluster set membership, manifest inventories and the owners of ports.
-const RECORD_PREFIXES: [&str; 5] = [
-    bootstrap_token::SECRET_PREFIX,
-    "kontiki-",
-    "clusterset-join-",
-    "extension-apiserver-authentication",
-    api::traffic_claims::NAME,
-];
-
-/// The add-on shares a prefix with the records, but is an ordinary workload.
-const ADD_ON: &str = "kontiki-prometheus";
-
 /// Whether the object records whom the cluster trusts. A restore writes or deletes it only if the request names it.
 pub fn is_record(key: &Key) -> bool {
-    let name = key.name.as_str();
-    match (key.resource.to_string().as_str(), key.namespace.as_str()) {
-        ("configmaps" | "secrets", bootstrap_token::NAMESPACE) => {
-            !name.starts_with(ADD_ON) && RECORD_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
-        }
-        ("configmaps", "kube-public") => name == "cluster-info",
-        ("configmaps", identity::LEFT_NAMESPACE) | ("nodes" | "clusterprofiles.multicluster.x-k8s.io", _) => {
-            true
-        }
-        _ => false,
-    }
+    // The key decides, so that the answer is the same for every revision.
+    let named = json!({"metadata": {"namespace": key.namespace, "name": key.name}});
+    protected::row_of(&key.resource.group, &key.resource.resource, &named)
+        .is_some_and(|row| row.restore == Restore::ByName)
 }
 
 /// Whether the object is a service account token that was deleted or invalidated. A reissued token can equal the old one.

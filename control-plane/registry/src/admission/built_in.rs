@@ -54,8 +54,7 @@ built_in! {
     DenyServiceExternalIPs,
     PodTopologyLabels,
     PodResizeValidator,
-    // Upstream does not have the next three.
-    CertificateRevocation,
+    // Upstream does not have the next two.
     ResourceClaimAuthorization,
     ReservedAddresses,
     MutatingAdmissionPolicy,
@@ -79,7 +78,6 @@ impl AdmissionPlugin for BuiltIn {
                 | Self::CertificateSigning
                 | Self::ClusterTrustBundleAttest
                 | Self::CertificateSubjectRestriction
-                | Self::CertificateRevocation
                 | Self::ResourceClaimAuthorization
                 | Self::ReservedAddresses
         )
@@ -100,7 +98,7 @@ impl AdmissionPlugin for BuiltIn {
             Self::ServiceAccount | Self::RuntimeClass => stores && request.is("", "pods", Operation::Create),
             Self::NodeRestriction => {
                 let user = request.user();
-                identity::node_of(&user.user, &user.groups).is_some() || request.is_for("", "configmaps")
+                identity::node_of(&user.user, &user.groups).is_some()
             }
             Self::TaintNodesByCondition => creates && writes("nodes"),
             Self::PodSecurity => stores && request.server_options().apis == Apis::Kubernetes,
@@ -123,7 +121,6 @@ impl AdmissionPlugin for BuiltIn {
             Self::DenyServiceExternalIPs => writes("services"),
             Self::PodTopologyLabels => creates && request.is_for("", "pods"),
             Self::PodResizeValidator => writes("pods") && request.subresource() == "resize",
-            Self::CertificateRevocation => request.is_for("", "configmaps"),
             Self::ResourceClaimAuthorization => stores && request.resource().group == "resource.k8s.io",
             Self::ReservedAddresses => {
                 writes("services") || writes("pods") || creates && request.is_for("", "pods")
@@ -172,8 +169,6 @@ impl AdmissionPlugin for BuiltIn {
             Self::ClusterTrustBundleAttest => certificates::check_attestation(request, object),
             Self::DenyServiceExternalIPs => external_ips::check(request, object),
             Self::PodResizeValidator => pod_resize::check(request, object).await,
-            Self::CertificateRevocation if changes_nothing(request, object) => Ok(()),
-            Self::CertificateRevocation => certificates::check_revocation(request),
             Self::ResourceClaimAuthorization => resource_claims::check(request, object).await,
             Self::ReservedAddresses => own_addresses::check(request, object).await,
             Self::ValidatingAdmissionPolicy => Box::pin(policies::validate(request, object)).await,
@@ -190,20 +185,5 @@ async fn restrict_node(request: &Request<'_>, object: &Value) -> Result<(), Stat
     node_restriction::check(request, request.stores_object().then_some(object))?;
     pod_ips::check(request, object).await?;
     node_restriction::check_registration(request).await?;
-    node_restriction::check_pod_certificate(request, object).await?;
-    if request.is_for("", "configmaps") && changes_nothing(request, object) {
-        return Ok(());
-    }
-    node_restriction::check_departure_record(request).await
-}
-
-/// Whether an object is written as it is stored. A storage version migration does that to all objects, with no right but to patch them.
-fn changes_nothing(request: &Request<'_>, new: &Value) -> bool {
-    let content = |object: &Value| {
-        let mut object = object.clone();
-        crate::tree::take(&mut object, &["metadata", "managedFields"]);
-        object
-    };
-    request.operation() == Operation::Update
-        && request.old_object().is_some_and(|old| content(old) == content(new))
+    node_restriction::check_pod_certificate(request, object).await
 }

@@ -1,7 +1,7 @@
 //! CertificateApproval, CertificateSigning, ClusterTrustBundleAttest and CertificateSubjectRestriction: who may speak for a signer,
 //! and what nobody may ask for.
 
-use api::{Status, certificates::SigningRequest, revocation, status::Cause};
+use api::{Status, certificates::SigningRequest, status::Cause};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use serde_json::Value;
 
@@ -10,7 +10,7 @@ use crate::strategy::rules::{same, text};
 
 const GROUP: &str = "certificates.k8s.io";
 const CLIENT_SIGNER: &str = "kubernetes.io/kube-apiserver-client";
-pub(super) const MASTERS: &str = "system:masters";
+const MASTERS: &str = "system:masters";
 
 /// Checks a write of a signing request.
 pub(super) fn check(request: &Request<'_>, new: &Value) -> Result<(), Status> {
@@ -62,16 +62,6 @@ pub(super) fn check_attestation(request: &Request<'_>, new: &Value) -> Result<()
         return Ok(());
     }
     Err(request.forbid(&format!("user not permitted to attest for signerName {signer:?}")))
-}
-
-/// The right to write ConfigMaps, which many have, is not enough to lock administrators out or to let revoked certificates in again.
-pub(super) fn check_revocation(request: &Request<'_>) -> Result<(), Status> {
-    if request.is_for("", "configmaps")
-        && (request.namespace(), request.name()) == (revocation::NAMESPACE, revocation::NAME)
-    {
-        return require(request, "revoke", CLIENT_SIGNER);
-    }
-    Ok(())
 }
 
 /// Refuses subjects that no role limits: `system:masters` and the cluster's own components.

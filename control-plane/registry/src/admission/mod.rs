@@ -1,7 +1,7 @@
 //! Admission: plugins that change or refuse writes after they were authorized.
 //!
 //! ```text
-//!   request --> mutate --> defaults, managed fields, validation --> validate --> ResourceQuota --> storage
+//!   request --> mutate --> defaults, managed fields, validation --> validate --> protected data --> ResourceQuota --> storage
 //! ```
 //!
 //! Both phases run the plugins of a [`Registry`] in order: the built-in ones as kube-apiserver orders them, then those that were
@@ -59,6 +59,7 @@ mod pod_resize;
 pub mod pod_security;
 mod policies;
 mod priority;
+mod protected;
 mod request;
 mod resource_claims;
 mod runtime_class;
@@ -267,6 +268,7 @@ pub(crate) async fn validate(request: &Request<'_>, mutated: Mutated) -> Result<
     if !is_judged {
         assert!(is_validated, "C1: an object is validated between mutating and validating admission");
         request.options.admission.validate(request, &object).await?;
+        protected::check(request, Some(&object))?;
     }
     Ok(Admitted(object, managed_fields))
 }
@@ -276,6 +278,9 @@ pub(crate) async fn admit(request: &Request<'_>, mut body: Value) -> Result<Valu
     assert!(!request.stores_object(), "C1: an object that is stored is validated between the phases");
     request.options.admission.mutate(request, &mut body).await?;
     request.options.admission.validate(request, &body).await?;
+    if request.operation == Operation::Delete {
+        protected::check(request, None)?;
+    }
     Ok(body)
 }
 

@@ -4,17 +4,20 @@
 //! as it would be stored, whatever verb it came by. The rules are those of k8s.io/kubernetes plugin/pkg/admission/noderestriction
 //! (v1.36). Unlike there, a mirror pod may do without an owner, and a node chooses neither its pod CIDR nor its finalizers.
 
+use std::sync::Arc;
+
 use api::{
     Status,
     certificates::SigningRequest,
     identity::{self, CERTIFIED_ADDRESSES, JOIN_KEY, LEAVING, RESERVED},
     meta,
     pointer::Pointer as _,
+    protected::DEPARTED_NODES,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::Value;
 
-use super::{Operation, Request, certificates::MASTERS};
+use super::{Operation, Request};
 use crate::{
     limits,
     references::{self, MIRROR},
@@ -88,7 +91,11 @@ pub(super) async fn check_posted(request: &Request<'_>) -> Result<(), Status> {
 pub(super) async fn check_registration(request: &Request<'_>) -> Result<(), Status> {
     let Some(node) = node_of(request) else { return Ok(()) };
     let registers = request.is_for("", "nodes") && request.operation() == Operation::Create;
-    if !registers || request.find("", "configmaps", LEASES, node).await?.is_none() {
+    if !registers {
+        return Ok(());
+    }
+    let Some(record) = request.find("", "configmaps", LEASES, node).await? else { return Ok(()) };
+    if DEPARTED_NODES.accept(Arc::new(record.tree()?)).is_none() {
         return Ok(());
     }
     Err(request.forbid(&format!(
@@ -143,25 +150,6 @@ fn foreign_pod(spec: &Value, pod: &Value) -> Option<&'static str> {
     } else {
         None
     }
-}
-
-/// A ConfigMap with the name of a node takes all rights from that node, and deleting it gives them back. So both take the right to delete the
-/// Node, whoever asks. Records have no data, which tells them from the ConfigMaps that add-ons keep in every namespace.
-pub(super) async fn check_departure_record(request: &Request<'_>) -> Result<(), Status> {
-    if !request.is_for("", "configmaps") || request.namespace() != identity::LEFT_NAMESPACE {
-        return Ok(());
-    }
-    let is_record = match request.old_object() {
-        Some(old) => entries(old.get("data")).chain(entries(old.get("binaryData"))).next().is_none(),
-        None => request.find("", "nodes", "", request.name()).await?.is_some(),
-    };
-    if !is_record || request.user().groups.iter().any(|group| group == MASTERS) {
-        return Ok(());
-    }
-    if request.is_allowed("delete", "", "nodes", "", request.name()) {
-        return Ok(());
-    }
-    Err(request.forbid("it records the removal of a node, which takes the right to delete that Node"))
 }
 
 /// The name of the node that asks, if one does.

@@ -5,9 +5,9 @@
 //! exactly these addresses are refused, with their ports, and everything else is admitted. Whether it is served is decided
 //! by the table of [`api::traffic_claims`].
 
-use std::{collections::BTreeSet, net::IpAddr};
+use std::{collections::BTreeSet, net::IpAddr, sync::Arc};
 
-use api::{Status, pointer::Pointer as _, traffic_claims::EXTERNAL_PORTS_MAX};
+use api::{Status, pointer::Pointer as _, protected::SERVERS, traffic_claims::EXTERNAL_PORTS_MAX};
 use serde_json::Value;
 
 use super::{Operation, Request};
@@ -138,6 +138,7 @@ async fn servers(request: &Request<'_>) -> Result<Vec<(IpAddr, u64)>, Status> {
     // The Leases of the servers name more of their addresses, such as the virtual one.
     let leases = request.list_cached("coordination.k8s.io", "leases", "kube-system");
     let leases = leases.iter().map(|lease| lease.tree()).collect::<Result<Vec<_>, _>>()?;
+    let leases: Vec<_> = leases.into_iter().filter_map(|lease| SERVERS.accept(Arc::new(lease))).collect();
     let certified =
         leases.iter().filter_map(|lease| api::meta::annotation(lease, "kontiki.io/certified-addresses"));
     let ips = ips.chain(certified.flat_map(|all| all.split(',')).filter_map(|ip| ip.parse().ok()));
