@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use api::objects::PatchType;
+use api::{objects::PatchType, protected::REMOTE_NODES};
 use client::{
     Client, Informer, Informers, clock,
     error::chain,
@@ -104,7 +104,7 @@ impl RemoteNodes {
         // Separate, so that other informers do not wait for these to sync.
         let informers = informers.separate();
         let by_name = |name: &str| Selection::of_fields(&format!("metadata.name={name}"));
-        let list = Selection { namespace: remote_nodes::NAMESPACE.into(), ..by_name(remote_nodes::NAME) };
+        let list = Selection::of_row(&REMOTE_NODES);
         let (maps, own) =
             (informers.select::<ConfigMap>(list), informers.select::<Node>(by_name(&self.name)));
         let mut changes = maps.changes();
@@ -129,7 +129,7 @@ impl RemoteNodes {
             if is_resync {
                 resync_at = Instant::now() + RESYNC;
             }
-            let clusters = maps.list().first().map(|map| remote_nodes::read(map));
+            let clusters = maps.protected(&REMOTE_NODES).as_ref().map(remote_nodes::read);
             let node = own.find("", &self.name);
             let plan = self.plan(clusters.as_ref().unwrap_or(&Clusters::new()), node.as_deref());
             let closed = self.close(&plan);

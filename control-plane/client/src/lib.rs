@@ -55,7 +55,7 @@ pub mod nodes;
 pub mod peers;
 pub mod placement;
 mod plugin;
-mod protected;
+pub mod protected;
 pub mod queue;
 pub mod refs;
 pub mod remote_nodes;

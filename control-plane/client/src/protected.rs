@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use api::protected::{Protected, Row};
+pub use api::protected::*;
 
 use crate::{Client, Error, Informer, Object, informer::Selection};
 

@@ -7,14 +7,15 @@ use std::{
     net::{IpAddr, SocketAddr},
 };
 
+use api::protected::{Protected, REMOTE_NODES};
 use ipnet::IpNet;
 use k8s_openapi::{api::core::v1::ConfigMap, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 use serde::{Deserialize, Serialize};
 
 /// The namespace of the ConfigMap.
-pub const NAMESPACE: &str = "kube-system";
+pub const NAMESPACE: &str = REMOTE_NODES.namespace;
 /// Its name. It has one key for each other cluster, with a [`Cluster`] in JSON.
-pub const NAME: &str = "kontiki-remote-nodes";
+pub const NAME: &str = REMOTE_NODES.name;
 /// On a Node, written by its agent: its WireGuard public key for other clusters, in base64.
 pub const PUBLIC_KEY: &str = "multicluster.kontiki.io/wireguard-public-key";
 /// On a Node, written by an administrator: where other clusters reach it, as `address` or `address:port` with commas between them.
@@ -54,7 +55,7 @@ pub struct RemoteNode {
 }
 
 /// The clusters in the ConfigMap. One that cannot be read is left out.
-pub fn read(map: &ConfigMap) -> Clusters {
+pub fn read(map: &Protected<ConfigMap>) -> Clusters {
     let entries = map.data.iter().flatten();
     entries.filter_map(|(name, text)| Some((name.clone(), serde_json::from_str(text).ok()?))).collect()
 }

@@ -12,9 +12,9 @@ use hickory_server::proto::rr::Name;
 use crate::limits::STUB_DOMAINS_MAX;
 
 /// Namespace of the ConfigMap.
-pub const NAMESPACE: &str = "kube-system";
+pub const NAMESPACE: &str = client::protected::DNS.namespace;
 /// Its name.
-pub const NAME: &str = "kube-dns";
+pub const NAME: &str = client::protected::DNS.name;
 
 /// An invalid entry of the ConfigMap, with its key.
 #[derive(Debug, thiserror::Error)]

@@ -3,12 +3,13 @@
 //! It sends batches of the lines that [`table`] describes, each ended by an empty line. The first has everything. The server
 //! answers each batch with its metrics: a length of four bytes, big-endian, and so many bytes.
 
-use std::{collections::BTreeSet, io, net::IpAddr, time::Duration};
+use std::{collections::BTreeSet, io, net::IpAddr, sync::Arc, time::Duration};
 
 use async_recursion::async_recursion as boxed;
 use client::{
     Informer, Informers, Object, ObjectKey,
     informer::{Changes, Selection},
+    protected::DNS,
 };
 use k8s_openapi::api::{
     core::v1::{ConfigMap, Namespace, Pod, Service},
@@ -23,7 +24,7 @@ use tokio::{
 };
 
 use crate::{
-    config::{self, Config},
+    config::Config,
     limits,
     table::{self, WireEndpoint, WirePort},
 };
@@ -54,14 +55,13 @@ impl Feed {
     /// Keeps a [`Server`](crate::Server) current. Ends only when that is gone or stuck.
     #[boxed]
     pub async fn run(&self, mut server: UnixStream) -> io::Result<()> {
-        let fields = format!("metadata.name={}", config::NAME);
-        let selection = Selection { namespace: config::NAMESPACE.to_owned(), fields, ..Selection::default() };
+        let selection = Selection::of_row(&DNS);
         let mut services = Followed::new(table::SERVICE, self.informers.get(), service);
         let mut slices = Followed::new(table::SLICE, self.informers.get(), slice);
         let mut namespaces =
             Followed::new(table::NAMESPACE, self.informers.get(), |_: &Namespace| Some(json!(true)));
         let mut maps = Followed::new(table::CONFIG, self.informers.select(selection), |map: &ConfigMap| {
-            Some(json!(map.data))
+            DNS.accept(Arc::new(map.clone())).map(|map| json!(map.data))
         });
         let mut pods: Option<Followed<Pod>> = None;
         let everything = async {
@@ -105,7 +105,7 @@ async fn exchange(server: &mut UnixStream, batch: &str) -> io::Result<String> {
 }
 
 fn wants_autopath(maps: &Informer<ConfigMap>) -> bool {
-    let map = maps.find(config::NAMESPACE, config::NAME);
+    let map = maps.protected(&DNS);
     map.and_then(|map| Config::read(map.data.as_ref()?).ok()).is_some_and(|config| config.autopath)
 }
 

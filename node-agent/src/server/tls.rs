@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path, sync::Arc, time::SystemTime};
 
-use api::{certificates::Certificate, revocation};
+use api::{certificates::Certificate, protected::REVOCATIONS, revocation};
 use client::Informer;
 use k8s_openapi::api::core::v1::ConfigMap;
 use parking_lot::Mutex;
@@ -105,7 +105,7 @@ impl Caller {
         {
             return true;
         }
-        let stored = list.find(revocation::NAMESPACE, revocation::NAME);
+        let stored = list.protected(&REVOCATIONS);
         stored.is_some_and(|stored| {
             stored.data.as_ref().is_some_and(|data| revocation::List::read(data).covers(&self.0))
         })

@@ -8,6 +8,7 @@ use std::net::IpAddr;
 use api::{
     certificates::{Name, SigningRequest},
     identity::{self, CERTIFIED_ADDRESSES, SOURCE_ADDRESS},
+    protected::SERVERS,
 };
 use client::{Client, Error, refs, volumes::annotation};
 use ipnet::IpNet;
@@ -45,7 +46,7 @@ pub(super) async fn claim(
         return Ok(Some("only addresses are certified".to_owned()));
     };
     let source = object.spec.extra.as_ref().and_then(|extra| parse(extra.get(SOURCE_ADDRESS)?.first()?));
-    let leases = client.list::<Lease>("kube-system", &format!("{SERVER_LEASE}=true")).await?;
+    let leases = client.list_protected::<Lease>(&SERVERS, &format!("{SERVER_LEASE}=true")).await?;
     let services =
         client.list::<ServiceCIDR>("", "").await?.into_iter().filter_map(|range| range.spec?.cidrs).flatten();
     let owners = Owners {

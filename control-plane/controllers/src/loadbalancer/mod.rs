@@ -22,6 +22,7 @@ use client::{
     driver::{After, Reconcile, enqueue},
     events::Recorder,
     informer::Selection,
+    protected::{ADDRESS_POOLS, TRAFFIC_CLAIMS},
     refs,
 };
 use k8s_openapi::api::{
@@ -72,8 +73,8 @@ pub(crate) fn start(context: &Context, options: &Options) {
         services,
         nodes: context.informers.get(),
         slices: context.informers.get(),
-        pools: config_map(context, pools::NAMESPACE, pools::NAME),
-        claims: config_map(context, traffic_claims::NAMESPACE, traffic_claims::NAME),
+        pools: context.informers.select(Selection::of_row(&ADDRESS_POOLS)),
+        claims: context.informers.select(Selection::of_row(&TRAFFIC_CLAIMS)),
         table: parking_lot::Mutex::default(),
         has_cloud,
         given_at: Mutex::default(),
@@ -130,21 +131,16 @@ fn follow_services(context: &Context) -> Informer<Service> {
     services
 }
 
-/// Follows one ConfigMap.
-fn config_map(context: &Context, namespace: &str, name: &str) -> Informer<ConfigMap> {
-    let by_name = Selection::of_fields(&format!("metadata.name={name}"));
-    context.informers.select(Selection { namespace: namespace.into(), ..by_name })
-}
-
 impl Controller {
     fn table(&self) -> Arc<Table> {
         let map = self.claims.find(traffic_claims::NAMESPACE, traffic_claims::NAME);
         let version = map.as_ref().and_then(|map| map.metadata.resource_version.clone());
         let mut known = self.table.lock();
         if known.0 != version {
+            let map = map.and_then(|map| TRAFFIC_CLAIMS.accept(map));
             *known = (
                 version,
-                Arc::new(traffic_claims::parse(claims::text(map.as_deref(), traffic_claims::CLAIMS))),
+                Arc::new(traffic_claims::parse(claims::text(map.as_ref(), traffic_claims::CLAIMS))),
             );
         }
         Arc::clone(&known.1)
@@ -170,7 +166,7 @@ impl Reconcile for Controller {
             return Ok(After::Change);
         };
         let (nodes, others) = (self.nodes.list(), self.services.list());
-        let pools = Pools::read(self.pools.find(pools::NAMESPACE, pools::NAME).as_deref());
+        let pools = Pools::read(self.pools.protected(&ADDRESS_POOLS).as_ref());
         let of_pool = pools.plan(&service, &nodes, &others);
         let is_of_pool = of_pool.is_some();
         let slices = || self.slices.by_index(OF_SERVICE, &key.to_string());

@@ -10,7 +10,10 @@ use std::{
     sync::Arc,
 };
 
-use client::refs;
+use client::{
+    protected::{ADDRESS_POOLS, Protected},
+    refs,
+};
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{ConfigMap, Node, Service};
 use routes::gateway::ADDRESS_POOL;
@@ -18,8 +21,8 @@ use routes::gateway::ADDRESS_POOL;
 use super::plan::{Answer, age, given, is_announced, is_of_another};
 
 /// Where the ConfigMap is.
-pub(super) const NAMESPACE: &str = "kube-system";
-pub(super) const NAME: &str = "address-pools";
+pub(super) const NAMESPACE: &str = ADDRESS_POOLS.namespace;
+const NAME: &str = ADDRESS_POOLS.name;
 
 /// The pool of Services that name none, if it exists.
 const DEFAULT: &str = "default";
@@ -30,7 +33,7 @@ type Ranges = Vec<RangeInclusive<IpAddr>>;
 pub(super) struct Pools(BTreeMap<String, Result<Ranges, String>>);
 
 impl Pools {
-    pub fn read(map: Option<&ConfigMap>) -> Self {
+    pub fn read(map: Option<&Protected<ConfigMap>>) -> Self {
         let pools = map.into_iter().flat_map(|map| map.data.iter().flatten()).map(|(name, text)| {
             let words = text.split([',', '\n']).map(str::trim).filter(|word| !word.is_empty());
             (name.clone(), words.map(|word| range(word).ok_or_else(|| word.to_owned())).collect())
@@ -161,7 +164,8 @@ mod tests {
     use super::{super::plan::ANNOUNCED, *};
 
     fn pools(data: Value) -> Pools {
-        Pools::read(Some(&serde_json::from_value(json!({"data": data})).unwrap()))
+        let map = json!({"metadata": {"namespace": NAMESPACE, "name": NAME}, "data": data});
+        Pools::read(ADDRESS_POOLS.accept(Arc::new(serde_json::from_value(map).unwrap())).as_ref())
     }
 
     /// With the address of a pool, unless that is empty.

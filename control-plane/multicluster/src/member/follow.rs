@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use api::protected;
 use async_trait::async_trait;
 use client::{
     Client, Context, Error, Informer, Queue,
@@ -81,13 +82,17 @@ async fn reaches_hub(access: &HubAccess) -> bool {
 
 impl Controller {
     fn current(&self, mut access: HubAccess) -> Result<HubAccess, Error> {
-        if let Some(map) = self.cluster_info.list().first().filter(|_| access.follows_servers) {
-            let published = ClusterInfo::of(map)?.urls();
+        if let Some(map) =
+            self.cluster_info.protected(&protected::CLUSTER_INFO).filter(|_| access.follows_servers)
+        {
+            let published = ClusterInfo::of(&map)?.urls();
             if !published.is_empty() {
                 access.servers = published;
             }
         }
-        if let Some(data) = self.cluster_ca.list().first().and_then(|map| map.data.as_ref()) {
+        if let Some(data) =
+            self.cluster_ca.protected(&protected::CLUSTER_CA).as_ref().and_then(|map| map.data.as_ref())
+        {
             let text = |key: &str| data.get(key).map_or("", String::as_str);
             // Whoever can write that ConfigMap must not gain the members by it.
             if let Some(ca) = self.server.endorsed(text("ca.crt"), &access.ca, text("cross.crt")) {

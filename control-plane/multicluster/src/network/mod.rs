@@ -162,8 +162,8 @@ impl Controller {
         if clusters.get(&self.member.name).is_none() {
             return Ok(());
         }
-        let current = self.mirror.find(remote_nodes::NAMESPACE, remote_nodes::NAME);
-        let mut claims = current.as_deref().map(remote_nodes::read).unwrap_or_default();
+        let current = self.mirror.protected(&api::protected::REMOTE_NODES);
+        let mut claims = current.as_ref().map(remote_nodes::read).unwrap_or_default();
         for network in self.networks.list().iter().filter(|one| one.metadata.name.as_deref() == Some(NAME)) {
             if let Some(writer) = clusters.writer_of(client::refs::namespace(&**network)) {
                 claims.entry(writer.name).or_default().nodes.clone_from(&network.spec.nodes);

@@ -40,7 +40,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use api::traffic_claims;
+use api::protected::TRAFFIC_CLAIMS;
 use async_recursion::async_recursion as boxed;
 use async_trait::async_trait;
 use client::{
@@ -165,10 +165,8 @@ impl Proxy {
         let services = informers.get::<Service>();
         let slices = informers.get::<EndpointSlice>();
         let nodes = Peers::follow(&informers);
-        let by_name = Selection::of_fields(&format!("metadata.name={}", traffic_claims::NAME));
-        let claims = informers
-            .select::<ConfigMap>(Selection { namespace: traffic_claims::NAMESPACE.into(), ..by_name });
-        let table = || claims.find(traffic_claims::NAMESPACE, traffic_claims::NAME);
+        let claims = informers.select::<ConfigMap>(Selection::of_row(&TRAFFIC_CLAIMS));
+        let table = || claims.protected(&TRAFFIC_CLAIMS);
         let (mut service_changes, mut slice_changes) = (services.changes(), slices.changes());
         let cidrs = informers.get::<ServiceCIDR>();
         let (mut node_changes, mut cidr_changes, mut claim_changes) =
@@ -183,7 +181,7 @@ impl Proxy {
         info!(table = %self.options.table, family = self.options.family().name(), "service proxy follows services and endpoints");
         let mut planner = plan::Planner::new(self.options.clone());
         planner.put_nodes(&nodes.list());
-        planner.put_claims(table().as_deref());
+        planner.put_claims(table().as_ref());
         planner.put_service_cidrs(&cidrs.list());
         for slice in slices.list() {
             planner.put_slice(&ObjectKey::of(&slice.metadata), Some(&slice));
@@ -230,7 +228,7 @@ impl Proxy {
                     _ = rechecks.tick() => has_changed = look_at_machine(&mut planner).await | self.retry_refused(&mut planner).await,
                     Ok(()) = reachability.changed() => {}
                     _ = node_changes.next_batch() => has_changed = planner.put_nodes(&nodes.list()),
-                    _ = claim_changes.next_batch() => has_changed = planner.put_claims(table().as_deref()),
+                    _ = claim_changes.next_batch() => has_changed = planner.put_claims(table().as_ref()),
                     _ = cidr_changes.next_batch() => planner.put_service_cidrs(&cidrs.list()),
                     keys = service_changes.next_batch() => {
                         let changed = planner.put(&current(keys, &services), &[]);

@@ -378,7 +378,9 @@ fn on_a_node(claims: Option<&str>) -> Planner {
         sockets: [([0, 0, 0, 0].into(), plan::Protocol::Tcp, 9100)].into(),
     });
     let data = json!({"claims": claims.unwrap_or_default(), "ingress-port-namespaces": "edge"});
-    planner.put_claims(claims.map(|_| serde_json::from_value(json!({"data": data})).unwrap()).as_ref());
+    let row = api::protected::TRAFFIC_CLAIMS;
+    let map = json!({"metadata": {"namespace": row.namespace, "name": row.name}, "data": data});
+    planner.put_claims(claims.and(row.accept(Arc::new(serde_json::from_value(map).unwrap()))).as_ref());
     planner
 }
 

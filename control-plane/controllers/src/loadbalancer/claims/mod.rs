@@ -17,7 +17,8 @@ use client::{
     Client, Context, Error, Informer, Queue, Rights,
     driver::{After, Reconcile},
     events::Recorder,
-    informer::Change,
+    informer::{Change, Selection},
+    protected::{ADDRESS_POOLS, Protected, TRAFFIC_CLAIMS},
     refs,
 };
 use k8s_openapi::api::{
@@ -30,10 +31,10 @@ use serde_json::json;
 
 use self::ports::Ports;
 use super::{
-    config_map, exposed,
+    exposed,
     gateway::{Followed, follow},
     is_exposed, plan,
-    pools::{self, Pools},
+    pools::Pools,
 };
 use crate::{
     Options,
@@ -63,7 +64,7 @@ struct Controller {
 }
 
 /// The value of a key of the ConfigMap.
-pub(super) fn text<'a>(map: Option<&'a ConfigMap>, key: &str) -> &'a str {
+pub(super) fn text<'a>(map: Option<&'a Protected<ConfigMap>>, key: &str) -> &'a str {
     map.and_then(|map| map.data.as_ref()?.get(key)).map_or("", String::as_str)
 }
 
@@ -86,8 +87,8 @@ pub(crate) fn start(context: &Context, options: &Options) {
     let controller = Controller {
         client: context.client.clone(),
         recorder: context.recorder("service-controller"),
-        table: config_map(context, traffic_claims::NAMESPACE, traffic_claims::NAME),
-        pools: config_map(context, pools::NAMESPACE, pools::NAME),
+        table: context.informers.select(Selection::of_row(&TRAFFIC_CLAIMS)),
+        pools: context.informers.select(Selection::of_row(&ADDRESS_POOLS)),
         services: super::follow_services(context),
         nodes: context.informers.get(),
         pods: pods::follow(&context.informers),
@@ -130,12 +131,12 @@ impl Reconcile for Controller {
     type Key = ();
 
     async fn reconcile(&self, _: &()) -> Result<After, Error> {
-        let map = self.table.find(traffic_claims::NAMESPACE, traffic_claims::NAME);
-        let table = traffic_claims::render(&self.plan(map.as_deref()));
+        let map = self.table.protected(&TRAFFIC_CLAIMS);
+        let table = traffic_claims::render(&self.plan(map.as_ref()));
         let data = json!({traffic_claims::CLAIMS: table});
-        let written = match map.as_deref() {
+        let written = match map.as_ref() {
             Some(map) if text(Some(map), traffic_claims::CLAIMS) == table => return Ok(After::Change),
-            Some(map) => self.client.merge_seen(map, json!({"data": data})).await,
+            Some(map) => self.client.merge_seen(&**map, json!({"data": data})).await,
             None => {
                 let metadata = json!({"namespace": traffic_claims::NAMESPACE, "name": traffic_claims::NAME});
                 let map = serde_json::from_value(json!({"metadata": metadata, "data": data}));
@@ -152,7 +153,7 @@ impl Reconcile for Controller {
 
 impl Controller {
     /// The next table.
-    fn plan(&self, map: Option<&ConfigMap>) -> Table {
+    fn plan(&self, map: Option<&Protected<ConfigMap>>) -> Table {
         let before = traffic_claims::parse(text(map, traffic_claims::CLAIMS));
         let mut services = exposed(&self.services);
         services.sort_by_cached_key(|service| plan::age(service));
@@ -170,7 +171,7 @@ impl Controller {
     }
 
     fn plan_services(&self, services: &[Arc<Service>], known: &Table, ingress_namespaces: &str) -> Table {
-        let pools = Pools::read(self.pools.find(pools::NAMESPACE, pools::NAME).as_deref());
+        let pools = Pools::read(self.pools.protected(&ADDRESS_POOLS).as_ref());
         let nodes = if services.is_empty() { Vec::new() } else { self.nodes.list() };
         let of_nodes: BTreeSet<IpAddr> = nodes.iter().flat_map(|node| addresses(node)).collect();
         let has_pod = |claim: &str, namespace: &str| {

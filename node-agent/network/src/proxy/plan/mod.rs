@@ -12,6 +12,7 @@ use std::{
 
 use client::{
     ObjectKey,
+    protected::Protected,
     remote_nodes::{Reachability, SOURCE_CLUSTER},
 };
 use ipnet::IpNet;
@@ -204,7 +205,7 @@ impl Planner {
     }
 
     /// The ConfigMap with the table of claims changed. True if it says something else.
-    pub fn put_claims(&mut self, map: Option<&ConfigMap>) -> bool {
+    pub fn put_claims(&mut self, map: Option<&Protected<ConfigMap>>) -> bool {
         replace(&mut self.claims, map.and_then(Claims::read))
     }
 

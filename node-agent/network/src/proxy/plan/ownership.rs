@@ -9,7 +9,7 @@ use std::{
 };
 
 use api::traffic_claims::{self, Holder, Table};
-use client::ObjectKey;
+use client::{ObjectKey, protected::Protected};
 use k8s_openapi::api::core::v1::ConfigMap;
 
 use super::{Back, Front, Planner, service::Port};
@@ -23,7 +23,7 @@ pub(super) struct Claims {
 
 impl Claims {
     /// Nothing until the controller has written a table. Meanwhile the older Service has a port.
-    pub fn read(map: &ConfigMap) -> Option<Self> {
+    pub fn read(map: &Protected<ConfigMap>) -> Option<Self> {
         let data = map.data.as_ref()?;
         let namespaces = data.get(traffic_claims::INGRESS_NAMESPACES).map_or("", String::as_str);
         Some(Self {
