@@ -8,6 +8,7 @@
 //! | [`messages`] | a client of the gRPC API | around the rules of REST |
 //! | [`node`] | who stole the certificate of a node | what belongs to other nodes |
 //! | [`tokens`] | who kept the token from a Secret | in after the Secret is gone |
+//! | [`forgery`] | an add-on that may write all ConfigMaps and Leases | the cluster's trust, routes and nodes |
 //! | [`records`] | anybody | into the audit log, and into the files of a server |
 //! | [`addresses`] | somebody who writes Services and endpoints | traffic of others, and the server's own loopback |
 //! | [`connections`] | anybody | all places of the server |
@@ -18,6 +19,7 @@
 pub mod addresses;
 pub mod connections;
 pub mod extremes;
+mod forgery;
 pub mod images;
 pub mod messages;
 pub mod node;
