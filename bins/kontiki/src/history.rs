@@ -177,7 +177,13 @@ impl History {
             return if self.json {
                 as_json(&done)
             } else {
-                Ok(vec![format!("Old values erased: {}", done.purged)])
+                let mut lines = vec![format!("Old values erased: {}", done.purged)];
+                if let count @ 1.. = done.differing_copies {
+                    lines.push(format!(
+                        "Works with a different value: {count}. Purge again when they are updated."
+                    ));
+                }
+                Ok(lines)
             };
         }
         add(&mut query, &[("from", &self.from), ("to", &self.to)], &[("all", self.all)]);

@@ -40,7 +40,7 @@ pub mod wire;
 use std::sync::Arc;
 
 use api::{Reason, Status};
-use apiserver::endpoint::{Access, Action, Answer, Call, Service};
+use apiserver::endpoint::{Access, Answer, Call, Service};
 use async_trait::async_trait;
 use http::Method;
 
@@ -101,13 +101,18 @@ impl Service for Route {
 async fn purge(access: &Access, call: &Call) -> Result<wire::Purged, Status> {
     let selection = selection::Selection::of(&call.query, &access.registry().catalog())?;
     let (namespace, name) = (selection.namespace.as_str(), selection.name.as_str());
-    if !selection.resource.as_ref().is_some_and(selection::is_secrets) || name.is_empty() {
+    let Some(resource) =
+        selection.resource.as_ref().filter(|resource| selection::is_secret(resource) && !name.is_empty())
+    else {
         return Err(Status::bad_request("only the past of one Secret can be purged"));
+    };
+    if call.query.flag("dryRun") {
+        return Err(Status::bad_request("a purge has no dry run"));
     }
+    let mut rights = rights::Rights::new(access, &call.caller);
     for verb in ["delete", registry::past::VERB] {
-        access
-            .require(&call.caller, Action { verb, resource: "secrets", namespace, name, ..Action::default() })
-            .await?;
+        rights.require(verb, resource, namespace, name).await?;
     }
-    Ok(wire::Purged { purged: access.registry().purge_secret(namespace, name).await? })
+    let purged = access.registry().purge(resource, namespace, name).await?;
+    Ok(wire::Purged { purged: purged.values, differing_copies: purged.differing_copies })
 }

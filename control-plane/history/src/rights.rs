@@ -6,7 +6,7 @@ use api::{GroupResource, Status};
 use apiserver::endpoint::{Access, Action};
 use registry::{Caller, past};
 
-use crate::selection::{is_namespaces, is_secrets};
+use crate::selection::{is_namespaces, is_secret};
 
 pub struct Rights<'a> {
     access: &'a Access,
@@ -77,7 +77,7 @@ impl<'a> Rights<'a> {
         namespace: &str,
         name: &str,
     ) -> Result<(), Status> {
-        if is_secrets(resource) {
+        if is_secret(resource) {
             return self
                 .require(if name.is_empty() { "list" } else { "get" }, resource, namespace, name)
                 .await;

@@ -70,8 +70,8 @@ pub fn is_core(resource: &GroupResource, plural: &str) -> bool {
     resource.group.is_empty() && resource.resource == plural
 }
 
-pub fn is_secrets(resource: &GroupResource) -> bool {
-    is_core(resource, "secrets")
+pub fn is_secret(resource: &GroupResource) -> bool {
+    api::protected::is_secret(&resource.group, &resource.resource)
 }
 
 pub fn is_namespaces(resource: &GroupResource) -> bool {

@@ -17,7 +17,7 @@ use crate::{
     limits,
     restore::{controller, is_claims, unbound},
     rights::Rights,
-    selection::{self, Selection, is_namespaces, is_secrets},
+    selection::{self, Selection, is_namespaces, is_secret},
     wire::{Action, Diff, Difference, Entry, Fields, Gap, History, Object},
 };
 
@@ -194,7 +194,7 @@ impl<'a> Scan<'a> {
     }
 
     fn compare(&self, resource: &GroupResource, before: Option<&Value>, after: Option<&Value>) -> Fields {
-        let view = View { with_status: self.all, hides_values: is_secrets(resource) && !self.shows_secrets };
+        let view = View { with_status: self.all, hides_values: is_secret(resource) && !self.shows_secrets };
         before.zip(after).map(|(before, after)| fields::compare(before, after, view)).unwrap_or_default()
     }
 }

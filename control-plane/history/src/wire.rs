@@ -210,7 +210,10 @@ pub struct Report {
 
 /// What a purge did.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub struct Purged {
     /// The number of old values that are gone.
     pub purged: usize,
+    /// The number of Works whose current copy of the Secret has other data, which may be an old value.
+    pub differing_copies: usize,
 }

@@ -262,6 +262,10 @@ pub const PAST_LOG_CHUNK: usize = 2_000;
 pub const PAST_LOG_READS_MAX: usize = 50;
 /// Catalogs of past moments that are remembered.
 pub const PAST_VIEWS_MAX: usize = 4;
+/// How long a purge waits for the copies of a Secret to follow its last change. A hub normally needs under a second.
+pub const PURGE_COPIES_WAIT_MAX: Duration = Duration::from_secs(5);
+/// Pause between two comparisons of those copies.
+pub const PURGE_COPIES_POLL: Duration = Duration::from_millis(250);
 /// How long one is remembered that nobody uses.
 pub const PAST_VIEW_IDLE_MAX: Duration = Duration::from_secs(60);
 /// Time between two looks for catalogs of the past that nobody uses.

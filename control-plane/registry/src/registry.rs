@@ -393,7 +393,7 @@ async fn keep_complete(core: Arc<Core>) {
     let mut readiness = freshness.readiness.subscribe();
     // Secrets cannot be read while a key service is down, and that must not stop everything else.
     let needed = || {
-        let rows = WARM.into_iter().filter(|(_, _, plural)| *plural != "secrets");
+        let rows = WARM.into_iter().filter(|(group, _, plural)| !api::protected::is_secret(group, plural));
         rows.filter_map(|(group, version, plural)| core.cache_of(group, version, plural)).collect::<Vec<_>>()
     };
     let read_all = || async {

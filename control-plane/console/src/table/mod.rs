@@ -199,7 +199,9 @@ impl Tables {
             match view.registry.get(&target, "").await {
                 Ok(json) => selected.objects.push(json.into()),
                 // It was purged after it was listed.
-                Err(status) if status.code == 410 && request.resource.plural == "secrets" => {}
+                Err(status)
+                    if status.code == 410
+                        && api::protected::is_secret(&request.resource.group, &request.resource.plural) => {}
                 Err(status) => return Err(status),
             }
         }

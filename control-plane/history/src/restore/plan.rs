@@ -14,7 +14,7 @@ use super::{Mode, content, credentials, is_container, is_definitions};
 use crate::{
     fields::{self, View},
     limits,
-    selection::{self, is_secrets},
+    selection::{self, is_secret},
     wire::{Fields, Verb},
 };
 
@@ -275,7 +275,7 @@ fn returns_paused(deployment: &Item) -> bool {
 }
 
 fn changes(resource: &GroupResource, then: &Value, now: &Value) -> Fields {
-    let view = View { with_status: false, hides_values: is_secrets(resource) };
+    let view = View { with_status: false, hides_values: is_secret(resource) };
     fields::compare(now, &content::for_update(resource, then, now), view)
 }
 

@@ -51,6 +51,11 @@ impl StorageLocation {
     pub fn new(kind: GroupVersionKind, prefix: String, selectable: Arc<[Selectable]>) -> Self {
         Self { kind, prefix, selectable, declared: None, declared_at: 0 }
     }
+
+    /// Whether the objects here hold secret data.
+    pub(crate) fn is_secret(&self) -> bool {
+        api::protected::is_secret(&self.kind.group, self.prefix.rsplit('/').nth(1).unwrap_or_default())
+    }
 }
 
 /// Where the fields of a `Scale` are in a custom resource, key by key.

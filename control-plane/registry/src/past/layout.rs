@@ -10,18 +10,10 @@ use crate::catalog;
 /// Where the objects are.
 pub(super) const OBJECTS: &str = "/registry/";
 
-/// The mark of a purge is this and the whole key of the Secret. Its value is a revision in decimal digits; older values are not shown.
-pub(super) const PURGED: &str = "/history/purged";
-
 /// The keys of a resource in a namespace, or in all namespaces if it is empty.
 pub(super) fn keys_in(resource: &GroupResource, namespace: &str) -> KeyRange {
     let prefix = catalog::prefix(&resource.group, &resource.resource);
     KeyRange::prefix(if namespace.is_empty() { prefix } else { format!("{prefix}{namespace}/") })
-}
-
-/// The first name behind an object.
-pub(super) fn after(name: &str) -> String {
-    format!("{name}\0")
 }
 
 /// The first name behind all that begin with a prefix, which ends with a slash.

@@ -27,6 +27,7 @@ pub use self::{
     changes::{Action, Change, Changes, Page},
     moment::{Moment, Point},
     options::{Options, parse_duration},
+    purge::Purged,
 };
 pub use crate::past_state::FIELD_MANAGER;
 use crate::{ListOptions, Listed, Registry, limits, past_state::View};
@@ -136,10 +137,15 @@ impl Registry {
         changes::page(&self.core, asked).await
     }
 
-    /// Makes all values of a Secret unreadable but the present one, and answers how many there were. Who changed it and when stays.
+    /// Makes all values of a secret object and of its copies unreadable, except the current ones. Authors and times remain.
     #[boxed]
-    pub async fn purge_secret(&self, namespace: &str, name: &str) -> Result<usize, Status> {
-        purge::secret(&self.core, namespace, name).await
+    pub async fn purge(
+        &self,
+        resource: &GroupResource,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Purged, Status> {
+        purge::run(&self.core, resource, namespace, name).await
     }
 
     /// Periodically drops unused catalogs of the past. Never returns.

@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, time::Duration};
 use api::{GroupResource, Invalid};
 use store_client::past::{Retention, Rule};
 
-use super::layout::{OBJECTS, PURGED};
-use crate::catalog;
+use super::layout::OBJECTS;
+use crate::{catalog, storage::purge_marks::PURGED};
 
 const HOUR: Duration = Duration::from_secs(3600);
 

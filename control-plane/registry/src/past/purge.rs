@@ -1,29 +1,135 @@
-//! Purges old values of a Secret.
+//! Purges the old values of a secret object, and those of its copies.
 //!
 //! A mark hides them at once. When the store's window has passed the mark, every member erases them.
 
-use std::collections::HashMap;
+use std::collections::BTreeSet;
 
-use api::{Reason, Status};
-use store_client::{Compare, KeyRange, KeyValue, Op, Revision, Txn, past::Changes};
+use api::{GroupResource, Reason, Status, protected};
+use bytes::Bytes;
+use serde_json::Value;
+use store_client::{Compare, KeyRange, Op, Revision, Txn, past::Changes};
+use tokio::time::Instant;
 
 use super::{
-    layout::{self, OBJECTS, PURGED},
+    layout::{self, OBJECTS},
     read::{self, Found},
     timeline,
 };
-use crate::{limits, verbs::Core};
+use crate::{
+    admission::Lookup as _,
+    catalog, limits,
+    storage::{
+        Cache,
+        purge_marks::{PURGED, kept_from},
+    },
+    verbs::Core,
+};
 
-const SECRETS: &str = "core/secrets/";
 pub(super) const WHY: &str = "its value was purged";
 
-/// See [`crate::Registry::purge_secret`].
-pub(super) async fn secret(core: &Core, namespace: &str, name: &str) -> Result<usize, Status> {
-    if !api::names::is_dns_subdomain(namespace) || !api::names::is_dns_subdomain(name) {
-        return Err(Status::bad_request("a purge needs the namespace and the name of a Secret"));
+/// The outcome of a purge.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Purged {
+    /// The number of old values of the object that became unreadable.
+    pub values: usize,
+    /// The number of current copies whose data differs from the object's. A purge never removes a current value.
+    pub differing_copies: usize,
+}
+
+/// See [`crate::Registry::purge`].
+pub(super) async fn run(
+    core: &Core,
+    resource: &GroupResource,
+    namespace: &str,
+    name: &str,
+) -> Result<Purged, Status> {
+    let is_named = api::names::is_dns_subdomain(namespace) && api::names::is_dns_subdomain(name);
+    if !is_named || !protected::is_secret(&resource.group, &resource.resource) {
+        return Err(Status::bad_request("only the past of one Secret can be purged"));
     }
+    let prefix = catalog::prefix(&resource.group, &resource.resource);
+    let values = Box::pin(mark(core, format!("{prefix}{namespace}/{name}"))).await?;
+    let mut differing_copies = 0;
+    let catalog = core.catalog.load_full();
+    // Secrets are the originals, and the secret resources outside the core group hold their copies.
+    for row in catalog.rows() {
+        if resource.group.is_empty() && !row.group.is_empty() && protected::is_secret(&row.group, &row.plural)
+        {
+            let holders = core.cache(row)?;
+            differing_copies += Box::pin(wait_for_copies(core, &holders, namespace, name)).await?;
+            for key in Box::pin(holder_keys(core, &holders, namespace)).await? {
+                Box::pin(mark(core, key)).await?;
+            }
+        }
+    }
+    Ok(Purged { values, differing_copies })
+}
+
+/// Whether an object holds copies from a namespace. A Work is named `NAMESPACE.PLACEMENT`.
+fn holds_copies(holder: &str, namespace: &str) -> bool {
+    holder.split_once('.').is_some_and(|(source, _)| source == namespace)
+}
+
+/// Whether a tree contains a Secret of this name with other data.
+fn has_differing_copy(tree: &Value, name: &str, data: &Value) -> bool {
+    match tree {
+        Value::Object(_) if tree["kind"] == "Secret" => {
+            api::meta::name(tree) == name && tree["data"] != *data
+        }
+        Value::Object(fields) => fields.values().any(|field| has_differing_copy(field, name, data)),
+        Value::Array(items) => items.iter().any(|item| has_differing_copy(item, name, data)),
+        _ => false,
+    }
+}
+
+/// Gives the copies of a Secret time to follow its last change, and returns how many still differ.
+async fn wait_for_copies(core: &Core, holders: &Cache, namespace: &str, name: &str) -> Result<usize, Status> {
+    let deadline = Instant::now() + limits::PURGE_COPIES_WAIT_MAX;
+    loop {
+        let snapshot = core.storage.current(holders).await?;
+        let secret = core.find("", "secrets", namespace, name).await?;
+        let secret = secret.map(|secret| secret.tree()).transpose()?.unwrap_or_default();
+        let mut differing = 0;
+        for holder in snapshot.iter().filter(|holder| holds_copies(&holder.name, namespace)) {
+            differing += usize::from(has_differing_copy(&holder.tree()?, name, &secret["data"]));
+        }
+        if differing == 0 || Instant::now() >= deadline {
+            return Ok(differing);
+        }
+        tokio::time::sleep(limits::PURGE_COPIES_POLL).await;
+    }
+}
+
+/// The keys of the objects that hold copies from a namespace, including deleted ones if the store lists changes.
+async fn holder_keys(core: &Core, holders: &Cache, namespace: &str) -> Result<BTreeSet<String>, Status> {
+    let (snapshot, prefix) = (core.storage.current(holders).await?, &holders.location.prefix);
+    let is_holder = |key: &String| holds_copies(key.rsplit('/').next().unwrap_or_default(), namespace);
+    let mut found: BTreeSet<String> = snapshot
+        .iter()
+        .map(|one| format!("{prefix}{}/{}", one.namespace, one.name))
+        .filter(is_holder)
+        .collect();
+    let Some(log) = timeline::source(core)? else { return Ok(found) };
+    let mut next = Some(Revision(snapshot.revision()));
+    while let Some(until) = next.filter(|until| until.0 > 0) {
+        let keys = KeyRange::prefix(prefix.clone());
+        let asked = Changes { keys, after: Revision(0), until, limit: limits::PAST_LOG_CHUNK };
+        let page = core.storage.request(log.changes(asked)).await?;
+        found.extend(
+            page.records
+                .iter()
+                .map(|record| String::from_utf8_lossy(&record.key).into_owned())
+                .filter(is_holder),
+        );
+        next = page.next;
+        tokio::task::yield_now().await;
+    }
+    Ok(found)
+}
+
+/// Hides all values of a key but the current one, and returns how many there were.
+async fn mark(core: &Core, key: String) -> Result<usize, Status> {
     let is_counted = timeline::source(core)?.is_some();
-    let key = format!("{OBJECTS}{SECRETS}{namespace}/{name}");
     let mark = format!("{PURGED}{key}");
     // Read first and compared below, so that a slow purge cannot lower the mark of a later one.
     let (marked, _) = read::one(core, &mark).await?;
@@ -61,30 +167,17 @@ async fn replaced(core: &Core, key: String, after: i64, until: i64) -> Result<us
     Ok(count)
 }
 
-/// The oldest revision that a mark lets through. One that cannot be read lets none through that is older than itself.
-fn kept_from(mark: &KeyValue) -> i64 {
-    serde_json::from_slice(&mark.value).unwrap_or(mark.mod_revision.0)
-}
-
-/// Takes the values away that are older than the mark of their Secret. `found` is of one resource, and sorted by name.
+/// Removes the values that were purged. `found` is of one resource.
 pub(super) async fn hide(core: &Core, found: &mut [Found]) -> Result<(), Status> {
-    let (Some(first), Some(last)) = (found.first(), found.last()) else { return Ok(()) };
-    if !first.name.starts_with(SECRETS) {
+    let first = found.first().and_then(|first| layout::split(&first.name));
+    if !first.is_some_and(|(resource, ..)| protected::is_secret(&resource.group, &resource.resource)) {
         return Ok(());
     }
-    let (start, end) = (first.name.clone(), layout::after(&last.name));
-    let prefix = format!("{PURGED}{OBJECTS}");
-    let mut rest = Some(layout::interval(format!("{prefix}{start}"), format!("{prefix}{end}")));
-    while let Some(keys) = rest {
-        let (marks, next) = read::page(core, keys, 0, limits::RANGE_CHUNK).await?;
-        let kept: HashMap<&[u8], i64> =
-            marks.iter().map(|mark| (&mark.key[prefix.len()..], kept_from(mark))).collect();
-        for one in &mut *found {
-            if kept.get(one.name.as_bytes()).is_some_and(|kept| one.revision < *kept) {
-                one.value = Err(WHY.to_owned());
-            }
-        }
-        rest = next;
+    let values: Vec<_> =
+        found.iter().map(|one| (Bytes::from(format!("{OBJECTS}{}", one.name)), one.revision)).collect();
+    let purged = core.storage.are_purged(&values).await?;
+    for (one, _) in found.iter_mut().zip(purged).filter(|(_, is_purged)| *is_purged) {
+        one.value = Err(WHY.to_owned());
     }
     Ok(())
 }

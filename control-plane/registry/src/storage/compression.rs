@@ -21,10 +21,7 @@ pub(super) struct Compressor {
 impl Compressor {
     /// Secrets stay whole: as a base, one would stay in memory after its deletion, and the time that a delta takes tells of its base.
     pub(super) fn new(location: &StorageLocation) -> Self {
-        Self {
-            recent: VecDeque::new(),
-            is_off: location.kind.group.is_empty() && location.kind.kind == "Secret",
-        }
+        Self { recent: VecDeque::new(), is_off: location.is_secret() }
     }
 
     /// Puts an object among the others, and answers what was there before.

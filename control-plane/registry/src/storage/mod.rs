@@ -25,6 +25,7 @@ mod history;
 mod horizon;
 mod objects;
 mod project;
+pub(crate) mod purge_marks;
 pub(crate) mod selection;
 mod snapshot;
 mod split;

@@ -1,10 +1,10 @@
 //! Reading the past, within the store's window and beyond it, and who changed what.
 
-use api::{GroupResource, Reason, Status};
+use api::{GroupResource, GroupVersionResource, Reason, Status, objects::Target};
 use futures::{FutureExt as _, StreamExt as _};
 use registry::{
     EventKind, ListOptions, Registry, WatchOptions,
-    past::{Action, Change, Changes, Moment},
+    past::{Action, Change, Changes, Moment, Purged},
 };
 use serde_json::{Value, json};
 use store_client::{KeyRange, Kv as _, Range};
@@ -33,6 +33,10 @@ impl World {
     /// Leaves the past to the retention by resource.
     pub async fn outlive_window(&self) {
         self.kv.compact(self.kv.revision()).await.unwrap();
+    }
+
+    async fn purge(&self, name: &str) -> Purged {
+        self.registry.purge(&of("secrets", name).resource.unwrap(), "d", name).await.unwrap()
     }
 
     /// All changes, read in pages of two.
@@ -242,8 +246,8 @@ async fn a_purge_takes_the_old_values_of_one_secret_and_leaves_their_authors() {
     let leaked = world.now();
     world.set("secrets", "a", "bmV3").await;
     let replaced = world.now();
-    assert_eq!(world.registry.purge_secret("d", "a").await.unwrap(), 1);
-    assert_eq!(world.registry.purge_secret("d", "a").await.unwrap(), 0);
+    assert_eq!(world.purge("a").await.values, 1);
+    assert_eq!(world.purge("a").await.values, 0);
     for is_old in [false, true] {
         if is_old {
             world.outlive_window().await;
@@ -260,8 +264,36 @@ async fn a_purge_takes_the_old_values_of_one_secret_and_leaves_their_authors() {
 
     // Another member may have old values of a Secret of which this one has none.
     for name in ["b", "never"] {
-        assert_eq!(world.registry.purge_secret("d", name).await.unwrap(), 0);
+        assert_eq!(world.purge(name).await.values, 0);
     }
     let marks = ["a", "b"].map(|name| format!("/history/purged/registry/core/secrets/d/{name}"));
     assert_eq!(world.other_keys().await, marks);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_purge_reaches_the_copies_in_works_and_reports_those_that_lag() {
+    let (world, group) = (world().await, "multicluster.kontiki.io");
+    let schema = json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
+    let spec = json!({"group": group, "scope": "Namespaced", "names": {"plural": "works", "kind": "Work"},
+        "versions": [{"name": "v1", "served": true, "storage": true, "schema": schema}]});
+    let definition = json!({"metadata": {"name": format!("works.{group}")}, "spec": spec});
+    world.create_at(&definitions(""), definition).await.unwrap();
+    world.registry.definitions_current().await.unwrap();
+    let work = |name: &str| Target::new(GroupVersionResource::new(group, "v1", "works"), "d", name);
+    let secret =
+        json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "a"}, "data": {"k": "b2xk"}});
+    for name in ["d.web", "other.web"] {
+        let object = json!({"apiVersion": format!("{group}/v1"), "kind": "Work", "metadata": {"name": name}, "spec": [secret]});
+        world.create_at(&work(""), object).await.unwrap();
+    }
+    world.create("secrets", secret).await.unwrap();
+    let then = world.registry.at(world.now()).await.unwrap();
+    world.set("secrets", "a", "bmV3").await;
+    assert_eq!(world.purge("a").await, Purged { values: 1, differing_copies: 1 });
+    for name in ["d.web", "other.web"] {
+        world.registry.delete(&world.caller, &work(name), Value::Null, &World::strict()).await.unwrap();
+    }
+    assert_eq!(world.purge("a").await, Purged { values: 0, differing_copies: 0 });
+    assert_eq!(then.get(&work("d.web"), "").await.unwrap_err().code, 410);
+    then.get(&work("other.web"), "").await.unwrap();
 }

@@ -89,8 +89,8 @@ impl Ring {
         Ok(ring)
     }
 
-    /// The rule for a key of the store: the first that names its resource. The Works of a cluster set hold copies of Secrets, so
-    /// they follow the rule for Secrets unless they have one.
+    /// The rule for a key of the store: the first that names its resource. A secret resource without a rule of its own
+    /// follows the rule for Secrets.
     fn rule(&self, place: &[u8]) -> Option<&Rule> {
         let (resource, group) = resource(place)?;
         let of = |resource: &str, group: &str| {
@@ -98,8 +98,8 @@ impl Ring {
                 .iter()
                 .find(|rule| rule.patterns.iter().any(|pattern| pattern.matches(resource, group)))
         };
-        let holds_secrets = (resource, group) == ("works", "multicluster.kontiki.io");
-        of(resource, group).or_else(|| holds_secrets.then(|| of("secrets", ""))?)
+        of(resource, group)
+            .or_else(|| api::protected::is_secret(group, resource).then(|| of("secrets", ""))?)
     }
 
     /// What writes the value of a key of the store.

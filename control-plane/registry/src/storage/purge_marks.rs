@@ -1,0 +1,42 @@
+//! The marks that hide purged values. They are in the store, so they hold on every server and across restarts.
+
+use std::collections::HashMap;
+
+use api::Status;
+use bytes::Bytes;
+use store_client::{KeyRange, KeyValue, Range};
+
+use super::Storage;
+use crate::limits;
+
+/// The key of a mark is this prefix and the key of the object. Its value is the oldest readable revision, in decimal digits.
+pub(crate) const PURGED: &str = "/history/purged";
+
+/// The oldest revision that a mark lets through. A damaged mark hides everything older than itself.
+pub(crate) fn kept_from(mark: &KeyValue) -> i64 {
+    serde_json::from_slice(&mark.value).unwrap_or(mark.mod_revision.0)
+}
+
+impl Storage {
+    /// Whether each value, given by its key and the revision that wrote it, was purged. The read is linearizable.
+    pub(crate) async fn are_purged(&self, values: &[(Bytes, i64)]) -> Result<Vec<bool>, Status> {
+        let (Some((first, _)), Some((last, _))) = (values.iter().min(), values.iter().max()) else {
+            return Ok(Vec::new());
+        };
+        let mut start = Bytes::from([PURGED.as_bytes(), &first[..]].concat());
+        let end = Bytes::from([PURGED.as_bytes(), &last[..], b"\0"].concat());
+        let mut purged = vec![false; values.len()];
+        loop {
+            let keys = KeyRange::Interval { start, end: end.clone() };
+            let range = Range { limit: limits::RANGE_CHUNK, ..Range::new(keys) };
+            let marks = self.request(self.encrypted.raw().page(range)).await?;
+            let kept: HashMap<&[u8], i64> =
+                marks.kvs.iter().map(|mark| (&mark.key[PURGED.len()..], kept_from(mark))).collect();
+            for ((key, revision), is_purged) in values.iter().zip(&mut purged) {
+                *is_purged |= kept.get(&key[..]).is_some_and(|kept| revision < kept);
+            }
+            let Some(last) = marks.kvs.last().filter(|_| marks.more) else { return Ok(purged) };
+            start = [&last.key[..], b"\0"].concat().into();
+        }
+    }
+}
