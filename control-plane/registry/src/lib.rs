@@ -33,6 +33,7 @@
 //! - C4: a fenced write carries the revision of the lease that was checked.
 //! - C5: lists that multiply have limits, and heavy requests leave the threads that serve, see [`offload`].
 //! - C7: a registry that cannot confirm that it is current ends its watches and says so, see [`Readiness`].
+//! - C9: no read returns a purged value, and no list or watch in a namespace returns objects of an earlier namespace of that name.
 //! - S3: a cache applies changes and registers watchers under one lock; a watcher that falls behind its bound
 //!   is cut off, and resumes.
 //! - S4: a read without a resource version, and a list or watch with `"0"`, is not older than any write acknowledged before it.

@@ -218,6 +218,11 @@ impl Cache {
         Ok(Subscription { snapshot, past, queue, revision })
     }
 
+    /// Whether the history has a change in a namespace strictly between two revisions.
+    pub(crate) fn has_changes(&self, namespace: &str, after: i64, before: i64) -> bool {
+        self.state.lock().history.has_changes(namespace, after, before)
+    }
+
     /// The revision up to which the history lacks earlier changes, if they would let this watch resume from `revision`.
     pub(super) fn extensible_floor(&self, revision: i64, selection: &Selection) -> Option<i64> {
         self.state.lock().history.extensible_floor(revision, selection)

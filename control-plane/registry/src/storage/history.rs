@@ -117,6 +117,14 @@ impl History {
         self.bound_nodes();
     }
 
+    pub(super) fn has_changes(&self, namespace: &str, after: i64, before: i64) -> bool {
+        let start = self.changes.partition_point(|change| change.revision <= after);
+        self.changes
+            .range(start..)
+            .take_while(|change| change.revision < before)
+            .any(|change| change.object.namespace == namespace)
+    }
+
     /// The changes after `revision`, among them all that concern `selection`; or the oldest revision that can still be asked for.
     pub(super) fn since(
         &self,

@@ -33,7 +33,7 @@ mod store;
 pub(crate) mod token;
 mod watchers;
 
-pub(crate) use cache::{Begin, Cache, Subscription};
+pub(crate) use cache::{Begin, Cache, Subscription, too_old};
 pub(crate) use commit::{Commit, Dry, Live, Outcome, Side};
 pub(crate) use error::{behind, replaced, status as store_status};
 pub use freshness::Readiness;

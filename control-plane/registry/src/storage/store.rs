@@ -169,6 +169,10 @@ impl Storage {
         let Some(revision) = version.filter(|revision| *revision > 0) else {
             return self.be_current(cache).await;
         };
+        // C9: a value that is current in a lagging cache may have been replaced and purged through another server.
+        if cache.location.is_secret() {
+            self.catch_up().await.map_err(|_| error::behind())?;
+        }
         match self.be_at(cache, revision).await {
             Err(status) if status == error::behind() => {
                 // Only the store can tell a server that is behind from a client that is ahead, as after a restore.

@@ -40,7 +40,7 @@ async fn cached(
 ) -> Result<Option<Arc<Encoded>>, Status> {
     match version {
         None => core.storage.be_current(cache).await?,
-        Some(0) => cache.wait_filled(limits::CACHE_FILL_MAX).await?,
+        Some(0) if !cache.location.is_secret() => cache.wait_filled(limits::CACHE_FILL_MAX).await?,
         Some(_) => core.storage.be_not_older(cache, version).await?,
     }
     let find = || cache.checked(cache.get(&target.scope.namespace, &target.name));

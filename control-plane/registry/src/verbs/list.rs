@@ -10,7 +10,7 @@ use api::{
 };
 use store_client::{Error, Revision};
 
-use super::{Core, convert::is_selected_converted, core::check_scope};
+use super::{Core, convert::is_selected_converted, core::check_scope, withheld};
 use crate::{
     Resource, Snapshot,
     contract::{Encoded, ListOptions, Listed},
@@ -48,7 +48,26 @@ async fn stored(
     options: &ListOptions,
 ) -> Result<Listed, Status> {
     let position = Position::parse(options)?;
-    if let Some(listed) = uncached(core, row, selection, &position, options.limit).await? {
+    let listed = read(core, row, selection, &position, options).await?;
+    if matches!(position.at, At::Exactly(_))
+        && Box::pin(withheld::in_list(core, row, selection, &listed)).await?
+    {
+        return Err(match position.start.as_str() {
+            "" => Status::expired("The resourceVersion for the provided list is too old."),
+            start => expired(start),
+        });
+    }
+    Ok(listed)
+}
+
+async fn read(
+    core: &Core,
+    row: &Resource,
+    selection: &Selection,
+    position: &Position,
+    options: &ListOptions,
+) -> Result<Listed, Status> {
+    if let Some(listed) = uncached(core, row, selection, position, options.limit).await? {
         return Ok(listed);
     }
     let cache = core.cache(row)?;
@@ -75,13 +94,13 @@ async fn stored(
                 Some(snapshot) => snapshot,
                 None => {
                     let scan = Scan { revision, limit: options.limit, bytes_max: usize::MAX };
-                    let listed = from_store(core, &cache, selection, &position, scan).await?;
+                    let listed = from_store(core, &cache, selection, position, scan).await?;
                     return Ok(listed.expect("no scan reads usize::MAX bytes"));
                 }
             }
         }
     };
-    let listed = page(&snapshot.narrowed(selection), selection, &position, options.limit);
+    let listed = page(&snapshot.narrowed(selection), selection, position, options.limit);
     if !listed.continue_token.is_empty() {
         cache.pin(&snapshot);
     }

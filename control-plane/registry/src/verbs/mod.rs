@@ -29,5 +29,6 @@ mod ttl;
 pub(crate) mod update;
 mod view;
 pub(crate) mod watch;
+mod withheld;
 
 pub(crate) use self::{call::Call, core::Core};

@@ -7,11 +7,11 @@ use futures::stream;
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
-use super::{Core, convert::is_selected_converted, core::check_scope, list::parse_version};
+use super::{Core, convert::is_selected_converted, core::check_scope, list::parse_version, withheld};
 use crate::{
     Resource,
     contract::{Encoded, Event, EventKind, WatchOptions, WatchStream},
-    storage::{Begin, Change, Subscription, codec, selection::Selection},
+    storage::{Begin, Change, Subscription, behind, codec, selection::Selection, too_old},
 };
 
 /// See [`crate::Registry::watch`].
@@ -45,11 +45,18 @@ pub(crate) async fn watch(
     let selection = if converted.is_some() { selection.without_fields() } else { selection };
     let subscription = match cache.subscribe(&selection, begin, core.storage.reached()) {
         // The watch begins and says so in its only event, as upstream's does: clients begin anew then, while they give up when it is refused.
-        Err(too_old) if too_old.is(Reason::Expired) => {
-            return Ok(Box::pin(stream::once(async { Err(too_old) })));
+        Err(status) if status.is(Reason::Expired) => {
+            return Ok(Box::pin(stream::once(async { Err(status) })));
         }
         subscription => subscription?,
     };
+    if let Begin::After(revision) = begin {
+        let check = withheld::in_replay(core, &row, &cache, &selection, revision, &subscription.past);
+        // Clients retry a watch after a 429. After other errors they list again.
+        if Box::pin(check).await.map_err(|_| behind())? {
+            return Ok(Box::pin(stream::iter([Err(too_old(revision, subscription.revision))])));
+        }
+    }
     let period = Duration::from_millis(core.options.bookmark_period_ms.max(1));
     let mut watcher = Watcher::new(row, selection, Arc::clone(core), subscription, options, period);
     watcher.converted = converted;

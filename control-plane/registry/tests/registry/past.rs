@@ -1,6 +1,9 @@
 //! Reading the past, within the store's window and beyond it, and who changed what.
 
-use api::{GroupResource, GroupVersionResource, Reason, Status, objects::Target};
+use api::{
+    GroupResource, GroupVersionResource, Reason, Status,
+    objects::{Scope, Target},
+};
 use futures::{FutureExt as _, StreamExt as _};
 use registry::{
     EventKind, ListOptions, Registry, WatchOptions,
@@ -296,4 +299,77 @@ async fn a_purge_reaches_the_copies_in_works_and_reports_those_that_lag() {
     assert_eq!(world.purge("a").await, Purged { values: 0, differing_copies: 0 });
     assert_eq!(then.get(&work("d.web"), "").await.unwrap_err().code, 410);
     then.get(&work("other.web"), "").await.unwrap();
+}
+
+/// The first event of a watch that resumes after a revision, or the code of its error.
+async fn resume(world: &World, scope: &Scope, revision: i64, labels: &str) -> Result<EventKind, u16> {
+    let options = WatchOptions {
+        resource_version: revision.to_string(),
+        label_selector: labels.into(),
+        bookmarks: true,
+        starts_with_bookmark: true,
+        ..WatchOptions::default()
+    };
+    let first = world.registry.watch(scope, &options).await.unwrap().next().await.unwrap();
+    first.map(|event| event.kind).map_err(|status| status.code)
+}
+
+fn exactly(revision: i64) -> ListOptions {
+    ListOptions {
+        resource_version: revision.to_string(),
+        resource_version_match: "Exact".into(),
+        ..ListOptions::default()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn c9_only_reads_that_would_return_a_purged_value_expire_on_any_server() {
+    let (world, secrets) = (world().await, scope("secrets"));
+    let empty = world.kv.revision().0;
+    for name in ["a", "b"] {
+        world.create("secrets", json!({"metadata": {"name": name}, "data": {"k": "b2xk"}})).await.unwrap();
+    }
+    let page = world.list("secrets", ListOptions { limit: 1, ..ListOptions::default() }).await.unwrap();
+    let rest = ListOptions { continue_token: page.continue_token, ..ListOptions::default() };
+    world.set("secrets", "b", "bmV3").await;
+    let replaced = world.kv.revision().0;
+    world.purge("b").await;
+    let restarted = World::start(world.kv.clone(), Default::default(), Default::default()).await;
+    restarted.registry.ready().await.unwrap();
+    for server in [&world, &restarted] {
+        for options in [exactly(page.revision), rest.clone()] {
+            assert!(server.list("secrets", options).await.unwrap_err().is(Reason::Expired));
+        }
+        assert_eq!(names(&server.list("secrets", exactly(replaced)).await.unwrap()), ["a", "b"]);
+        assert_eq!(resume(server, &secrets, empty, "").await, Err(410));
+        assert_eq!(resume(server, &secrets, page.revision, "").await, Ok(EventKind::Modified));
+    }
+    // The event of a deletion carries the last value.
+    world.delete("secrets", "b", Value::Null).await.unwrap();
+    assert_eq!(resume(&restarted, &secrets, replaced, "").await, Ok(EventKind::Deleted));
+    world.purge("b").await;
+    assert_eq!(resume(&restarted, &secrets, replaced, "").await, Err(410));
+}
+
+#[tokio::test(start_paused = true)]
+async fn c9_a_recreated_namespace_hides_the_objects_of_the_earlier_one() {
+    let (world, maps) = (world().await, scope("configmaps"));
+    world.create("configmaps", config_map("a", json!({}))).await.unwrap();
+    let occupied = world.kv.revision().0;
+    world.delete("configmaps", "a", Value::Null).await.unwrap();
+    let vacated = world.kv.revision().0;
+    world.delete("namespaces", "d", Value::Null).await.unwrap();
+    let mut namespace = world.get("namespaces", "d").await.unwrap();
+    namespace["spec"]["finalizers"] = json!([]);
+    world.update_at(&at("namespaces", "d").subresource("finalize"), namespace).await.unwrap();
+    world.create("namespaces", json!({"metadata": {"name": "d"}})).await.unwrap();
+    world.registry.ready().await.unwrap();
+
+    assert!(world.list("configmaps", exactly(occupied)).await.unwrap_err().is(Reason::Expired));
+    for labels in ["", "guess=wrong"] {
+        assert_eq!(resume(&world, &maps, occupied, labels).await, Err(410));
+    }
+    assert_eq!(resume(&world, &maps, vacated, "").await, Ok(EventKind::Bookmark));
+    let everywhere = Scope { namespace: String::new(), ..maps };
+    assert_eq!(resume(&world, &everywhere, occupied, "").await, Ok(EventKind::Deleted));
 }
