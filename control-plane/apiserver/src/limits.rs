@@ -418,6 +418,9 @@ pub const AUDIT_ID_BYTES_MAX: usize = 256;
 /// Bytes of the reason of an authorizer in an audit record. A webhook may say much more.
 pub const AUDIT_REASON_BYTES_MAX: usize = 1024;
 
+/// Reads of secret data that are audited separately for one request to a service. Further ones are recorded as cluster-wide.
+pub const AUDIT_SECRET_READS_MAX: usize = 32;
+
 /// How long a request waits for a server that has just started to read what is revoked: longer than an election of the store takes.
 pub const REVOCATIONS_WAIT: Duration = Duration::from_secs(30);
 

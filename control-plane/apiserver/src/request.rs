@@ -48,6 +48,11 @@ impl Attributes {
         !self.resource.is_empty()
     }
 
+    /// Whether the resource holds secret data.
+    pub fn is_secret(&self) -> bool {
+        api::protected::is_secret(&self.group, &self.resource)
+    }
+
     /// Whether the verb changes nothing.
     pub fn is_read_only(&self) -> bool {
         matches!(self.verb.as_str(), "get" | "list" | "watch" | "head")

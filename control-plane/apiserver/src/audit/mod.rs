@@ -6,8 +6,8 @@
 //!             handlers --Objects (only when the policy wants them)
 //! ```
 //!
-//! [`policy`] decides what is recorded. Objects, and so the contents of Secrets, are recorded only at the levels `Request` and
-//! `RequestResponse`, which no rule of ours has.
+//! [`policy`] decides what is recorded. Objects are recorded only at the levels `Request` and
+//! `RequestResponse`, which no rule of ours has. Secret data is never recorded (invariant C9).
 //!
 //! Invariant C1: every write that was authenticated is recorded once for each stage, also one whose client left before the
 //! answer, or which the end of the server cut off. A slow disk slows requests down before records are lost. No request waits for a
@@ -18,13 +18,17 @@ mod id;
 pub mod log;
 mod objects;
 pub mod policy;
+pub mod secret_reads;
 pub mod webhook;
 
 use std::{
     io,
     net::{IpAddr, SocketAddr},
     path::PathBuf,
-    sync::{Arc, OnceLock},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering},
+    },
     time::{Duration, Instant},
 };
 
@@ -251,6 +255,7 @@ impl Auditor {
             id: OnceLock::new(),
             authorization: OnceLock::new(),
             outcome: None,
+            is_secret: AtomicBool::new(what.is_secret()),
             is_over: false,
         };
         if entry.decision.records(Stage::RequestReceived) {
@@ -315,6 +320,8 @@ pub struct Entry<'a> {
     id: OnceLock<String>,
     authorization: OnceLock<authz::Decision>,
     outcome: Option<ResponseStatus>,
+    /// Whether the request handles secret data.
+    is_secret: AtomicBool,
     is_over: bool,
 }
 
@@ -345,9 +352,23 @@ impl Entry<'_> {
         self.authorization.get_or_init(|| decision).require(self.user(), self.what)
     }
 
+    /// Records a read that is part of this request, under the same audit ID.
+    pub async fn record_secret_read(&self, what: &Attributes, code: u16) {
+        self.is_secret.store(true, Ordering::Relaxed);
+        self.auditor.make_room(self.sender, what).await;
+        let id = self.id.get_or_init(|| self.origin.take_id());
+        *self.origin.id.lock() = HeaderValue::from_str(id).ok();
+        self.auditor.begin(self.sender, self.acting, what, self.origin).answered(code, None);
+    }
+
     /// Ends with the code of the answer, and the failure if it was one. Returns how long it took.
     pub fn answered(mut self, code: u16, failure: Option<&Status>) -> Duration {
-        self.outcome = Some(failure.map_or_else(|| ResponseStatus::code(code), ResponseStatus::of));
+        let mut outcome = failure.map_or_else(|| ResponseStatus::code(code), ResponseStatus::of);
+        // The messages of parsers, patches and webhooks can quote the object.
+        if self.is_secret.load(Ordering::Relaxed) && self.is_allowed() {
+            outcome.message.clear();
+        }
+        self.outcome = Some(outcome);
         self.finish(code);
         self.started.elapsed()
     }

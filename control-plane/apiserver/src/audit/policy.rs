@@ -133,8 +133,10 @@ impl Policy {
     pub fn decide(&self, who: &Identity, what: &Attributes) -> Decision {
         let rule = self.rules.iter().find(|rule| rule.matches(who, what));
         let own = rule.map(|rule| rule.omit_stages.as_slice()).unwrap_or_default();
+        let level = rule.map_or(Level::None, |rule| rule.level);
         Decision {
-            level: rule.map_or(Level::None, |rule| rule.level),
+            // C9: the log is not encrypted, and a purge cannot reach it.
+            level: if what.is_secret() { level.min(Level::Metadata) } else { level },
             omit_managed_fields: rule
                 .and_then(|rule| rule.omit_managed_fields)
                 .unwrap_or(self.omit_managed_fields),
@@ -198,17 +200,22 @@ impl Rule {
 
 impl GroupResources {
     fn matches(&self, what: &Attributes) -> bool {
-        if self.group != "*" && self.group != what.group {
+        // A rule for Secrets also covers the resources that hold their copies.
+        self.names(&what.group, &what.resource, what) || what.is_secret() && self.names("", "secrets", what)
+    }
+
+    fn names(&self, group: &str, plural: &str, what: &Attributes) -> bool {
+        if self.group != "*" && self.group != group {
             return false;
         }
         let is_named = self.resource_names.is_empty() || self.resource_names.contains(&what.name);
         let is_resource = |rule: &String| match rule.split_once('/') {
             _ if rule == "*" => true,
             // As upstream has it, `pods/*` is `pods`, too.
-            Some((resource, "*")) => resource == what.resource,
+            Some((resource, "*")) => resource == plural,
             Some(("*", subresource)) => subresource == what.subresource,
-            Some((resource, subresource)) => resource == what.resource && subresource == what.subresource,
-            None => *rule == what.resource && what.subresource.is_empty(),
+            Some((resource, subresource)) => resource == plural && subresource == what.subresource,
+            None => rule == plural && what.subresource.is_empty(),
         };
         self.resources.is_empty() || is_named && self.resources.iter().any(is_resource)
     }
@@ -313,6 +320,7 @@ mod tests {
             ("ann", "dev", Method::GET, "/api/v1/namespaces/a/secrets/s", true),
             ("ann", "dev", Method::GET, "/api/v1/secrets?watch=1", true),
             ("ann", "dev", Method::GET, &format!("{pods}/p/exec"), true),
+            ("ann", "dev", Method::GET, "/apis/multicluster.kontiki.io/v1alpha1/works", true),
             ("ann", "dev", Method::GET, "/healthz", false),
             ("ann", "dev", Method::POST, "/kontiki/encryption", true),
             ("ann", "dev", Method::POST, "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews", false),

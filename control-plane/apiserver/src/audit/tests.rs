@@ -57,16 +57,19 @@ async fn of_ordinary_reads_only_refusals_are_recorded() {
 async fn objects_are_recorded_only_when_the_policy_wants_them() {
     let dir = tempfile::tempdir().unwrap();
     let secret = json!({"metadata": {"name": "s", "managedFields": [1]}, "data": {"k": "aGVsbG8="}});
-    for (level, sent, answered) in
-        [("Metadata", false, false), ("Request", true, false), ("RequestResponse", true, true)]
-    {
+    for (resource, level, sent, answered) in [
+        ("configmaps", "Metadata", false, false),
+        ("configmaps", "Request", true, false),
+        ("configmaps", "RequestResponse", true, true),
+        ("secrets", "RequestResponse", false, false),
+    ] {
         let policy = dir.path().join(level);
         let text = format!(
             "{{apiVersion: audit.k8s.io/v1, kind: Policy, omitManagedFields: true, rules: [{{level: {level}}}]}}"
         );
         std::fs::write(&policy, text).unwrap();
         let options = Options { policy_file: Some(policy), ..Options::default() };
-        let events = recorded(options, Method::POST, "/api/v1/namespaces/a/secrets", |entry| {
+        let events = recorded(options, Method::POST, &format!("/api/v1/namespaces/a/{resource}"), |entry| {
             let objects = entry.objects();
             objects.sent(&secret);
             objects.answered(&Bytes::from(secret.to_string()));

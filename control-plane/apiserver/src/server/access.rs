@@ -20,6 +20,7 @@ use super::{
     connection::{self, Connection},
 };
 use crate::{
+    audit::secret_reads,
     authn::Identity,
     connect::node,
     endpoint::Service,
@@ -90,12 +91,15 @@ impl Access {
         self.require(caller, action).await.is_ok()
     }
 
-    /// Fails as a request for this would if the caller may not do it.
+    /// Fails as a request for this would if the caller may not do it. A permitted read of secret data is audited, provided that
+    /// this is awaited within [`Service::serve`].
     pub fn require(&self, caller: &Caller, action: Action<'_>) -> BoxFuture<'static, Result<(), Status>> {
         let (chain, who, what) = (self.chain(), identity(caller), action.attributes());
         async move {
             let chain = chain?;
-            chain.readiness.authorizer.require(&who, &what).await
+            chain.readiness.authorizer.require(&who, &what).await?;
+            secret_reads::note(what);
+            Ok(())
         }
         .boxed()
     }

@@ -334,7 +334,7 @@ impl HandlerChain {
                 }
                 true => Box::pin(rest::dispatch(&self.rest, context, request)).await?,
                 false if self.services.has(&what.path) => {
-                    Box::pin(self.services.serve(&self.rest.inflight, context, request)).await?
+                    Box::pin(self.with_secret_reads(context, entry, request)).await?
                 }
                 false => Box::pin(discovery::serve(&self.discovery, context)).await?,
             };
@@ -346,6 +346,22 @@ impl HandlerChain {
         let deadline = tokio::time::Instant::now() + allotted;
         let answer = self.filters.with_timeout(deadline, &what.namespace, std::pin::pin!(work)).await?;
         Ok(if is_lasting(&answer) { answer } else { reply::until(deadline, seats, answer) })
+    }
+
+    /// Calls a service, and audits its reads of secret data before the response leaves.
+    async fn with_secret_reads(
+        &self,
+        context: &Context,
+        entry: &audit::Entry<'_>,
+        request: Request<Incoming>,
+    ) -> Result<Response, Status> {
+        let service = Box::pin(self.services.serve(&self.rest.inflight, context, request));
+        let (answer, reads) = audit::secret_reads::collect(service).await;
+        let code = answer.as_ref().map_or_else(|status| status.code, |_| 200);
+        for what in &reads {
+            entry.record_secret_read(what, code).await;
+        }
+        answer
     }
 }
 
