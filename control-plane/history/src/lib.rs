@@ -28,6 +28,7 @@
     reason = "a Status is built once per refused request and moved, never copied"
 )]
 
+mod authorship;
 mod fields;
 mod limits;
 mod restore;

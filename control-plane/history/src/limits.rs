@@ -50,6 +50,9 @@ pub const DEPENDENTS_NAMESPACES_MAX: usize = 50;
 /// Pages of changes that are searched for the end of one Job or pod. It is nearly always on the first.
 pub const RUN_PAGES_MAX: usize = 64;
 
+/// Pages of changes that are searched for the creator of one object. It is nearly always on the first.
+pub const AUTHOR_PAGES_MAX: usize = 64;
+
 /// Owners above an object that count for the order of writes. It also ends a cycle of owners.
 pub const OWNER_DEPTH_MAX: usize = 8;
 

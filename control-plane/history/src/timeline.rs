@@ -13,6 +13,7 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use crate::{
+    authorship,
     fields::{self, View},
     limits,
     restore::{controller, is_claims, unbound},
@@ -62,8 +63,10 @@ impl Write {
         }
     }
 
-    fn is_controlled(&self) -> bool {
-        self.before.iter().chain(&self.after).any(|object| controller(object).is_some())
+    /// Whether the cluster itself wrote an object that has a controller.
+    fn is_routine(&self) -> bool {
+        authorship::is_cluster(&self.change.user)
+            && self.before.iter().chain(&self.after).any(|object| controller(object).is_some())
     }
 
     fn object(&self, catalog: &Catalog) -> Object {
@@ -130,7 +133,15 @@ impl<'a> Scan<'a> {
         // Most writes of a cluster are the status of its pods.
         let is_cluster = resource.is_none() && namespace.is_empty();
         let skip = if is_cluster && !all { vec![selection::resource("", "pods")] } else { Vec::new() };
-        let next = Some(Changes { resource, namespace, name, skip: skip.clone(), after, until, limit: 0 });
+        let next = Some(Changes {
+            resource,
+            namespace,
+            name,
+            skip: skip.clone(),
+            after,
+            until,
+            ..Changes::default()
+        });
         Ok(Scan { registry, rights, selection, all, skip, next, shows_secrets })
     }
 
@@ -246,7 +257,7 @@ pub async fn history(access: &Access, call: &Call) -> Result<History, Status> {
 
 fn entry(scan: &Scan<'_>, catalog: &Catalog, write: Write) -> Option<Entry> {
     // What a person does to a pod is news. What its controller does is not.
-    if scan.is_quiet() && write.is_controlled() && write.change.user.starts_with("system:") {
+    if scan.is_quiet() && write.is_routine() {
         return None;
     }
     let action = if scan.all { write.literal() } else { write.meaning()? };
@@ -320,6 +331,8 @@ type Key = (String, GroupResource, String);
 async fn spans(scan: &mut Scan<'_>) -> Result<(BTreeMap<Key, Span>, bool), Status> {
     let (catalog, deadline) = (scan.registry.catalog(), Instant::now() + limits::DIFF_SCAN_MAX);
     let (mut spans, mut bytes) = (BTreeMap::<Key, Span>::new(), 0);
+    // A routine deletion is not shown by itself, but it ends the span of a user's earlier write.
+    let mut collected = BTreeSet::<Key>::new();
     while scan.next.is_some() {
         if Instant::now() >= deadline {
             return Ok((spans, true));
@@ -327,25 +340,29 @@ async fn spans(scan: &mut Scan<'_>) -> Result<(BTreeMap<Key, Span>, bool), Statu
         for change in scan.page().await? {
             let write = Write::new(change);
             let action = if scan.all { Some(write.literal()) } else { write.meaning() };
-            let Some(action) = action.filter(|_| !(scan.is_quiet() && write.is_controlled())) else {
-                continue;
-            };
+            let Some(action) = action else { continue };
             if spans.len() >= limits::DIFF_OBJECTS_MAX || bytes > limits::LOADED_BYTES_MAX {
                 return Ok((spans, true));
             }
-            let object = write.object(&catalog);
+            let (object, is_hidden) = (write.object(&catalog), scan.is_quiet() && write.is_routine());
             let Write { change, before, after } = write;
             let span = match spans.entry((change.namespace, change.resource, change.name)) {
                 btree_map::Entry::Occupied(known) => known.into_mut(),
+                btree_map::Entry::Vacant(free) if is_hidden => {
+                    if action == Action::Deleted {
+                        bytes += size_of::<Key>() + object.name.len();
+                        collected.insert(free.into_key());
+                    }
+                    continue;
+                }
                 btree_map::Entry::Vacant(free) => {
+                    let last = if collected.contains(free.key()) {
+                        (Action::Deleted, None)
+                    } else {
+                        (action, after)
+                    };
                     bytes += change.before.iter().chain(&change.after).map(|json| json.len()).sum::<usize>();
-                    free.insert(Span {
-                        object,
-                        users: Vec::new(),
-                        first: (action, None),
-                        last: (action, after),
-                        note: None,
-                    })
+                    free.insert(Span { object, users: Vec::new(), first: (action, None), last, note: None })
                 }
             };
             span.first = (action, before);

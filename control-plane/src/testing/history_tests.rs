@@ -18,7 +18,7 @@ const APPS: &str = "/apis/apps/v1/namespaces/default";
 
 struct Fixture {
     client: kube::Client,
-    _cluster: Cluster,
+    cluster: Cluster,
 }
 
 impl Fixture {
@@ -26,7 +26,7 @@ impl Fixture {
         let rules: Vec<String> = retention.iter().map(ToString::to_string).collect();
         let server = ControlPlane::builder().configure(|options| options.history_retention = rules);
         let cluster = Cluster::builder().control_plane(server).nodes(1).start().await.unwrap();
-        Self { client: cluster.client().unwrap(), _cluster: cluster }
+        Self { client: cluster.client().unwrap(), cluster }
     }
 
     async fn send(&self, method: &str, path: &str, body: Value) -> kube::Result<Value> {
@@ -171,4 +171,42 @@ async fn a_gap_is_reported_in_its_own_namespace_only() {
             call(Method::GET, format!("/kontiki/v1/history?resource=secrets&namespace={namespace}")).await;
         assert_eq!(history["gaps"] == json!([]), is_whole, "{history}");
     }
+}
+
+#[tokio::test]
+async fn a_false_owner_reference_hides_nothing_and_operators_keep_their_objects() {
+    let fixture = Fixture::start(&[]).await;
+    let access = fixture.cluster.servers()[0].api().access();
+    let account = Caller::new("system:serviceaccount:default:ci", &[]);
+    let create = async |path: &str, object: Value| fixture.send("POST", path, object).await.unwrap();
+    let schema = json!({"openAPIV3Schema": {"type": "object"}});
+    let spec = json!({"group": "example.com", "scope": "Cluster", "names": {"plural": "boats", "kind": "Boat"},
+        "versions": [{"name": "v1", "served": true, "storage": true, "schema": schema}]});
+    let definition = json!({"metadata": {"name": "boats.example.com"}, "spec": spec});
+    create("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", definition).await;
+    let binding = json!({"metadata": {"name": "ci"}, "subjects": [{"kind": "User", "name": account.user}],
+        "roleRef": {"kind": "ClusterRole", "name": "cluster-admin"}});
+    create("/apis/rbac.authorization.k8s.io/v1/namespaces/default/rolebindings", binding).await;
+    let boat = json!({"apiVersion": "example.com/v1", "kind": "Boat", "metadata": {"name": "a"}});
+    let boat = create("/apis/example.com/v1/boats", boat).await;
+    let path = format!("{APPS}/deployments/a");
+    let deployment = fixture.apply(&path, workload("Deployment", "web", json!({}))).await;
+    fixture.wait(&path, "/status/readyReplicas", json!(1)).await;
+
+    for (plural, name, owner) in [("configmaps", "forged", &deployment), ("pods", "hidden", &deployment), ("configmaps", "operated", &boat)] {
+        let reference = json!({"apiVersion": owner["apiVersion"], "kind": owner["kind"], "name": "a",
+            "uid": owner["metadata"]["uid"], "controller": true});
+        let object = json!({"metadata": {"name": name, "ownerReferences": [reference]},
+            "spec": {"schedulerName": "none", "containers": [{"name": "c", "image": "miner"}]}});
+        access.json(&account, Method::POST, &format!("{CORE}/{plural}"), Some(&object)).await.unwrap();
+    }
+    let moment = api::meta::resource_version(&deployment);
+    for route in ["history", "diff"] {
+        let shown = fixture.call("GET", &format!("/kontiki/v1/{route}?namespace=default&from={moment}")).await;
+        let has = |word: &str| shown["items"].to_string().contains(word);
+        assert!(has("forged") && has("hidden") && has("operated") && !has("ReplicaSet"), "{shown}");
+    }
+    let report = fixture.restore(&format!("rollback?to={moment}&prune=true")).await;
+    let steps: Vec<_> = report.steps.iter().map(|step| format!("{:?} {}", step.action, step.object.name)).collect();
+    assert_eq!(steps, ["Skip operated", "Delete forged", "Delete hidden"]);
 }

@@ -10,6 +10,7 @@ use api::{
     GroupResource, Reason, Status, meta,
     objects::{Scope, Target},
 };
+use apiserver::endpoint::Access;
 use registry::{
     Catalog, ListOptions, Registry, Resource,
     past::{Action, Changes},
@@ -21,6 +22,7 @@ use super::{
     plan::{self, Item, Items, Key, Run, Task},
 };
 use crate::{
+    authorship::{self, Author},
     limits,
     selection::{self, is_namespaces},
     wire::Verb,
@@ -53,6 +55,7 @@ struct Listing {
 type Keep = fn(&GroupResource, &Value) -> bool;
 
 pub struct Loader<'a> {
+    access: &'a Access,
     present: &'a Registry,
     past: &'a Registry,
     mode: Mode,
@@ -62,8 +65,16 @@ pub struct Loader<'a> {
 }
 
 impl<'a> Loader<'a> {
-    pub fn new(present: &'a Registry, past: &'a Registry, mode: Mode) -> Self {
-        Self { present, past, mode, bytes: 0, items: Items::new(), gaps: Vec::new() }
+    pub fn new(access: &'a Access, past: &'a Registry, mode: Mode) -> Self {
+        Self {
+            access,
+            present: access.registry(),
+            past,
+            mode,
+            bytes: 0,
+            items: Items::new(),
+            gaps: Vec::new(),
+        }
     }
 
     /// Loads an object. If it is gone, or this is an undelete, then also what went with it. `is_namespace` asks for the contents of
@@ -151,7 +162,7 @@ impl<'a> Loader<'a> {
         Ok(affected)
     }
 
-    /// Loads all objects of a kind, except derived ones.
+    /// Loads all objects of a kind, except those that the cluster has derived from others.
     async fn kind(&mut self, row: &Arc<Resource>, namespace: &str) -> Result<(), Status> {
         if NEVER.contains(&row.group_resource().to_string().as_str()) {
             return Ok(());
@@ -167,27 +178,61 @@ impl<'a> Loader<'a> {
         for gap in std::mem::take(&mut then.gaps) {
             // What may have been there and cannot be read was not made since.
             if gap.key.name.is_empty() {
-                now.whole
-                    .retain(|key, _| !gap.key.namespace.is_empty() && key.namespace != gap.key.namespace);
+                for objects in [&mut now.whole, &mut now.outlines] {
+                    objects
+                        .retain(|key, _| !gap.key.namespace.is_empty() && key.namespace != gap.key.namespace);
+                }
             }
+            now.outlines.remove(&gap.key);
             if now.whole.remove(&gap.key).is_none() || self.mode == Mode::Rollback {
                 self.gaps.push(gap);
             }
         }
         // An object that was adopted or orphaned since is an outline on one side only.
         for (key, then) in then.whole {
-            let now = match now.outlines.contains_key(&key) {
+            let now = match now.outlines.remove(&key).is_some() {
                 true => find(self.present, row, &key).await?,
                 false => now.whole.remove(&key),
             };
-            self.items.insert(key, Item::new(row, Some(then), now));
+            let author = match &now {
+                Some(now)
+                    if content::controller(&then).is_some()
+                        && !plan::changes(&key.resource, &then, now).changes.is_empty() =>
+                {
+                    self.author(row, &key, &then).await?
+                }
+                _ => Author::Cluster,
+            };
+            self.items.insert(key, Item { author, ..Item::new(row, Some(then), now) });
         }
-        for (key, now) in now.whole {
-            if !then.outlines.contains_key(&key) {
-                self.items.insert(key, Item::new(row, None, Some(now)));
+        for (objects, is_whole) in [(now.whole, true), (now.outlines, false)] {
+            for (key, now) in objects {
+                if then.outlines.get(&key).is_some_and(|then| meta::uid(then) == meta::uid(&now)) {
+                    continue;
+                }
+                let author = self.author(row, &key, &now).await?;
+                let now = match author {
+                    _ if is_whole => Some(now),
+                    Author::Cluster | Author::Unknown => continue,
+                    Author::User | Author::Operator => {
+                        let now = find(self.present, row, &key).await?;
+                        self.charge(now.as_ref().map_or(0, |now| now.to_string().len()))?;
+                        now
+                    }
+                };
+                self.items.insert(key, Item { author, ..Item::new(row, None, now) });
             }
         }
         Ok(())
+    }
+
+    /// The value of [`Item::author`].
+    async fn author(&self, row: &Resource, key: &Key, object: &Value) -> Result<Author, Status> {
+        let Some(owner) = content::controller(object).filter(|_| self.mode == Mode::Rollback) else {
+            return Ok(Author::Cluster);
+        };
+        let after = self.past.revision().unwrap_or_default();
+        Box::pin(authorship::find(self.access, row, (&key.namespace, &key.name), owner, after)).await
     }
 
     /// Loads what the loaded objects owned, if it is missing or about to be deleted.

@@ -67,7 +67,7 @@ pub async fn run(access: &Access, call: &Call, mode: Mode) -> Result<Report, Sta
     rights.read_at(&root.resource, &root.namespace, &root.name, oldest).await?;
     let past = registry.at(Moment::Revision(point.revision)).await?;
     let planned_at = registry.resolve(Moment::Revision(0)).await?.revision;
-    let mut loader = Loader::new(registry, &past, mode);
+    let mut loader = Loader::new(access, &past, mode);
     Box::pin(loader.load(&root, is_namespace)).await?;
     let (items, gaps) = (std::mem::take(&mut loader.items), std::mem::take(&mut loader.gaps));
 

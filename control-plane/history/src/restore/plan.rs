@@ -12,6 +12,7 @@ use serde_json::Value;
 
 use super::{Mode, content, credentials, is_container, is_definitions};
 use crate::{
+    authorship::Author,
     fields::{self, View},
     limits,
     selection::{self, is_secret},
@@ -64,11 +65,13 @@ pub struct Item {
     pub then: Option<Value>,
     pub now: Option<Value>,
     pub run: Run,
+    /// Who created or changed it since the moment. It matters only if the object names a controller.
+    pub author: Author,
 }
 
 impl Item {
     pub fn new(row: &Arc<Resource>, then: Option<Value>, now: Option<Value>) -> Self {
-        Self { row: row.clone(), then, now, run: Run::Unfinished }
+        Self { row: row.clone(), then, now, run: Run::Unfinished, author: Author::Cluster }
     }
 }
 
@@ -187,7 +190,8 @@ fn decide<'a>(
     if !is_named && is_automatic(key, items) {
         return None;
     }
-    let is_controlled = |object: &Value| !is_named && content::controller(object).is_some();
+    let is_controlled =
+        |object: &Value| !is_named && item.author != Author::User && content::controller(object).is_some();
     match (&item.then, item.now.as_ref().filter(|_| !is_dying)) {
         (Some(then), None) => {
             let mut task = creation(Task::new(key, item, Verb::Create), then, items, is_named)?;
@@ -223,6 +227,14 @@ fn decide<'a>(
             } else if !intent.prune {
                 task.skip("it was made since, and only pruning deletes it");
             }
+            Some(task)
+        }
+        (None, Some(now))
+            if item.author == Author::Operator
+                || (item.author == Author::Unknown && !content::is_derived(resource, now)) =>
+        {
+            let mut task = Task::new(key, item, Verb::Skip);
+            task.skip("it was made since, and is left to its controller: name it to delete it");
             Some(task)
         }
         (None, _) => None,
@@ -274,7 +286,7 @@ fn returns_paused(deployment: &Item) -> bool {
     }
 }
 
-fn changes(resource: &GroupResource, then: &Value, now: &Value) -> Fields {
+pub fn changes(resource: &GroupResource, then: &Value, now: &Value) -> Fields {
     let view = View { with_status: false, hides_values: is_secret(resource) };
     fields::compare(now, &content::for_update(resource, then, now), view)
 }

@@ -36,6 +36,8 @@ pub struct Changes {
     pub until: i64,
     /// Changes in the page; 0 for the most, which is [`limits::PAST_CHUNK`]. Those of one revision are never parted.
     pub limit: usize,
+    /// Leaves out [`Change::before`] and [`Change::after`], which are most of the cost.
+    pub without_objects: bool,
 }
 
 /// Some changes.
@@ -148,7 +150,7 @@ pub(super) async fn page(core: &Core, asked: &Changes) -> Result<Page, Status> {
             if !is_wanted {
                 continue;
             }
-            match Box::pin(load(core, &record)).await {
+            match Box::pin(load(core, &record, !asked.without_objects)).await {
                 Ok(Some(change)) => {
                     bytes += change.before.iter().chain(&change.after).map(Bytes::len).sum::<usize>();
                     changes.push(change);
@@ -165,7 +167,7 @@ pub(super) async fn page(core: &Core, asked: &Changes) -> Result<Page, Status> {
     Ok(Page { changes, next })
 }
 
-async fn load(core: &Core, record: &Record) -> Result<Option<Change>, Status> {
+async fn load(core: &Core, record: &Record, with_objects: bool) -> Result<Option<Change>, Status> {
     let Some((resource, namespace, name)) = layout::name_of(&record.key).and_then(layout::split) else {
         return Ok(None);
     };
@@ -181,7 +183,7 @@ async fn load(core: &Core, record: &Record) -> Result<Option<Change>, Status> {
     };
     let mut sides: Vec<Found> = Vec::new();
     for (at, exists) in [(revision - 1, action != Action::Created), (revision, action != Action::Deleted)] {
-        if exists {
+        if exists && with_objects {
             let (kvs, _) = read::page(core, KeyRange::Key(record.key.clone()), at, 1).await?;
             sides.extend(kvs.into_iter().filter_map(Found::of));
         }
