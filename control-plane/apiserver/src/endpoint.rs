@@ -131,6 +131,14 @@ impl Services {
         self.0.write().insert(name, service);
     }
 
+    pub(crate) fn paths(&self) -> Vec<String> {
+        self.0
+            .read()
+            .keys()
+            .map(|name| format!("{}{name}", if name.starts_with('/') { "" } else { PREFIX }))
+            .collect()
+    }
+
     /// Whether a service answers this path.
     pub(crate) fn has(&self, path: &str) -> bool {
         self.0.read().contains_key(split(path).0)

@@ -193,7 +193,11 @@ async fn a_false_owner_reference_hides_nothing_and_operators_keep_their_objects(
     let deployment = fixture.apply(&path, workload("Deployment", "web", json!({}))).await;
     fixture.wait(&path, "/status/readyReplicas", json!(1)).await;
 
-    for (plural, name, owner) in [("configmaps", "forged", &deployment), ("pods", "hidden", &deployment), ("configmaps", "operated", &boat)] {
+    for (plural, name, owner) in [
+        ("configmaps", "forged", &deployment),
+        ("pods", "hidden", &deployment),
+        ("configmaps", "operated", &boat),
+    ] {
         let reference = json!({"apiVersion": owner["apiVersion"], "kind": owner["kind"], "name": "a",
             "uid": owner["metadata"]["uid"], "controller": true});
         let object = json!({"metadata": {"name": name, "ownerReferences": [reference]},
@@ -202,11 +206,13 @@ async fn a_false_owner_reference_hides_nothing_and_operators_keep_their_objects(
     }
     let moment = api::meta::resource_version(&deployment);
     for route in ["history", "diff"] {
-        let shown = fixture.call("GET", &format!("/kontiki/v1/{route}?namespace=default&from={moment}")).await;
+        let shown =
+            fixture.call("GET", &format!("/kontiki/v1/{route}?namespace=default&from={moment}")).await;
         let has = |word: &str| shown["items"].to_string().contains(word);
         assert!(has("forged") && has("hidden") && has("operated") && !has("ReplicaSet"), "{shown}");
     }
     let report = fixture.restore(&format!("rollback?to={moment}&prune=true")).await;
-    let steps: Vec<_> = report.steps.iter().map(|step| format!("{:?} {}", step.action, step.object.name)).collect();
+    let steps: Vec<_> =
+        report.steps.iter().map(|step| format!("{:?} {}", step.action, step.object.name)).collect();
     assert_eq!(steps, ["Skip operated", "Delete forged", "Delete hidden"]);
 }

@@ -23,6 +23,8 @@ mod limits;
 mod manifests;
 mod nodes;
 #[cfg(test)]
+mod secrecy_tests;
+#[cfg(test)]
 mod tests;
 mod user;
 mod webhooks;

@@ -54,6 +54,19 @@ pub struct Handler {
     pub reports: RwLock<Vec<Arc<dyn Report>>>,
 }
 
+impl Handler {
+    /// The paths that `GET /` does not list.
+    pub fn endpoint_paths(&self) -> Vec<String> {
+        self.endpoints
+            .read()
+            .keys()
+            .copied()
+            .chain([ENCRYPTION, membership::PATH])
+            .map(str::to_owned)
+            .collect()
+    }
+}
+
 /// Answers a path that names no resource.
 pub async fn serve(handler: &Handler, context: &Context) -> Reply {
     let path = context.what.path.trim_end_matches('/');

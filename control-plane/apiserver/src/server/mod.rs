@@ -260,6 +260,11 @@ impl Handle {
         access::Access::new(&self.chain)
     }
 
+    /// The paths of all endpoints and services, which discovery does not list.
+    pub fn endpoint_paths(&self) -> Vec<String> {
+        [self.chain.discovery.endpoint_paths(), self.chain.services.paths()].concat()
+    }
+
     /// Adds metrics to `/metrics` and health checks to `/healthz/plugins`, for as long as the server lives.
     pub fn add_report(&self, report: Arc<dyn Report>) {
         self.chain.discovery.reports.write().push(report);
