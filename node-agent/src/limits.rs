@@ -213,8 +213,8 @@ pub const NODE_IMAGES_MAX: usize = 50;
 /// Names of one image in the node's status, as upstream.
 pub const NODE_IMAGE_NAMES_MAX: usize = 5;
 
-/// Connections of the agent's server at once.
-pub const SERVER_CONNECTIONS_MAX: usize = 512;
+/// Connections of the agent's server at once: more than the 640 streams that each of five API servers admits for its users.
+pub const SERVER_CONNECTIONS_MAX: usize = 4096;
 /// Time for a TLS handshake.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time to reach the runtime's streaming server.

@@ -85,6 +85,17 @@ pub fn service_account_of(user: &str) -> Option<(&str, &str)> {
     (is_dns_label(namespace) && is_dns_subdomain(name)).then_some((namespace, name))
 }
 
+/// The name under which a user's consumption of shared budgets is counted.
+///
+/// The owner of a namespace can create any number of service accounts, so they count as one tenant. Those in `kube-system` are
+/// independent add-ons and count separately.
+pub fn tenant_of(user: &str) -> &str {
+    match service_account_of(user) {
+        None | Some(("kube-system", _)) => user,
+        Some((_, name)) => user.strip_suffix(name).unwrap_or(user),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -102,5 +113,15 @@ mod tests {
         let nodes = [NODES.to_owned()];
         assert_eq!(node_of(&node_user("n1"), &nodes), Some("n1"));
         assert_eq!((node_of(&node_user("n1"), &[]), node_of("ann", &nodes)), (None, None));
+    }
+
+    #[test]
+    fn the_service_accounts_of_a_namespace_are_one_tenant() {
+        let tenant =
+            |namespace: &str, name: &str| tenant_of(&service_account_user(namespace, name)).to_owned();
+        assert_eq!(tenant("shop", "a"), tenant("shop", "b"));
+        assert_ne!(tenant("shop", "a"), tenant("blog", "a"));
+        assert_ne!(tenant("shop", "a"), tenant_of("shop"));
+        assert_ne!(tenant("kube-system", "a"), tenant("kube-system", "b"));
     }
 }

@@ -11,6 +11,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use api::Status;
 use async_trait::async_trait;
 use bytes::Bytes;
+use fair_share::Budget;
 use futures::{Stream, StreamExt as _, stream::BoxStream};
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use hyper::body::Incoming;
@@ -19,11 +20,12 @@ use registry::Caller;
 
 use crate::{
     context::Context,
-    inflight::Inflight,
+    inflight, limits,
     reply::{self, Response},
     rest,
 };
 pub use crate::{
+    inflight::tenant,
     query::{Query, decode, encode},
     reply::{Body, BoxError, status as refusal},
     server::access::{Access, Action},
@@ -57,6 +59,16 @@ pub trait Endpoint: Send + Sync {
 pub trait Service: Send + Sync {
     /// Runs under the deadline of a request, and is dropped at it or when the client goes.
     async fn serve(&self, call: Call) -> Result<Answer, Status>;
+
+    /// How many calls run at once. The server divides them among tenants; further calls wait, and then get a 429.
+    fn calls_max(&self) -> usize {
+        limits::SERVICE_CALLS_MAX
+    }
+
+    /// How many streamed responses are open at once. The server divides them among tenants; further calls get a 429.
+    fn streams_max(&self) -> usize {
+        limits::SERVICE_STREAMS_MAX
+    }
 }
 
 /// A request to a [`Service`], of a user who is authenticated and may have no rights at all.
@@ -124,11 +136,20 @@ pub(crate) struct Lasting;
 
 /// The services of a server, by name.
 #[derive(Default)]
-pub(crate) struct Services(RwLock<BTreeMap<&'static str, Arc<dyn Service>>>);
+pub(crate) struct Services(RwLock<BTreeMap<&'static str, Registered>>);
+
+/// A service and its budgets.
+#[derive(Clone)]
+struct Registered {
+    service: Arc<dyn Service>,
+    calls: Budget,
+    streams: Budget,
+}
 
 impl Services {
     pub(crate) fn insert(&self, name: &'static str, service: Arc<dyn Service>) {
-        self.0.write().insert(name, service);
+        let (calls, streams) = (Budget::fair(service.calls_max()), Budget::fair(service.streams_max()));
+        self.0.write().insert(name, Registered { service, calls, streams });
     }
 
     pub(crate) fn paths(&self) -> Vec<String> {
@@ -146,12 +167,12 @@ impl Services {
 
     pub(crate) async fn serve(
         &self,
-        inflight: &Inflight,
         context: &Context,
         request: http::Request<Incoming>,
     ) -> Result<Response, Status> {
         let (name, path) = split(&context.what.path);
-        let service = self.0.read().get(name).cloned().ok_or_else(Status::no_such_resource)?;
+        let Registered { service, calls, streams } =
+            self.0.read().get(name).cloned().ok_or_else(Status::no_such_resource)?;
         let (head, body) = request.into_parts();
         let body = rest::body::read(body).await?;
         let call = Call {
@@ -163,11 +184,12 @@ impl Services {
             extensions: head.extensions,
             body,
         };
+        let _permit = inflight::wait(&calls, &context.who.caller).await?;
         let Answer { content_type, content, headers } = service.serve(call).await?;
         let mut response = match content {
             Content::Whole(body) => reply::bytes(200, content_type, body),
             Content::Stream(pieces) => {
-                let slot = inflight.enter_stream(&context.who)?;
+                let slot = streams.try_acquire(&tenant(&context.who.caller)).ok_or_else(inflight::refused)?;
                 let pieces = pieces.take_until(context.lifecycle.closing.clone().cancelled_owned());
                 let pieces = pieces.map(move |piece| {
                     let _held = &slot;

@@ -1,107 +1,45 @@
-//! How many gRPC messages are being read at once. What a message asks for is known only when it is complete, so [`crate::flow_control`] cannot
-//! count it before. And how many watches are open, which hold no seat there. A full pool answers 429 at once; nobody waits here.
+//! Maps callers to tenants, and holds the budgets for work that [`crate::flow_control`] cannot count: gRPC messages that are still being
+//! read, open watches, and scans of the past.
 
-use std::{collections::HashMap, sync::Arc};
-
-use api::{Status, identity::service_account_of};
-use parking_lot::Mutex;
+use api::{Status, identity};
+use fair_share::{Budget, Limits, Permit, Share, Tenant};
+use registry::Caller;
 
 use crate::{
     authn::{Identity, MASTERS},
     limits,
 };
 
-#[derive(Debug)]
-struct Pool {
-    limit: usize,
-    share: Share,
-    state: Mutex<Occupancy>,
-}
-
-/// How many places one user may hold.
-#[derive(Clone, Copy, Debug)]
-enum Share {
-    /// This many.
-    Fixed(usize),
-    /// As many as are still free, so each greedy user leaves half of what it found. The `reserved` places do not count as free: they are
-    /// for users who hold fewer than `guaranteed`.
-    Fair { reserved: usize, guaranteed: usize },
-}
-
-#[derive(Debug, Default)]
-struct Occupancy {
-    total: usize,
-    by_user: HashMap<String, usize>,
-}
-
-impl Pool {
-    fn new(limit: usize) -> Arc<Self> {
-        Self::with_share(limit, Share::Fixed(limit.div_ceil(limits::USER_SHARE)))
-    }
-
-    fn with_share(limit: usize, share: Share) -> Arc<Self> {
-        Arc::new(Self { limit, share, state: Mutex::default() })
-    }
-
-    fn enter(self: &Arc<Self>, user: &str) -> Option<Slot> {
-        let mut state = self.state.lock();
-        let mine = state.by_user.get(user).copied().unwrap_or(0);
-        let free = self.limit - state.total;
-        let share = match self.share {
-            Share::Fixed(share) => share,
-            Share::Fair { reserved, guaranteed } => free.saturating_sub(reserved).max(guaranteed),
-        };
-        if free == 0 || mine >= share {
-            return None;
-        }
-        state.total += 1;
-        *state.by_user.entry(user.to_owned()).or_default() += 1;
-        Some(Slot { pool: Arc::clone(self), user: user.to_owned() })
-    }
-}
-
-/// A place in a pool, given back when dropped.
-#[derive(Debug)]
-pub struct Slot {
-    pool: Arc<Pool>,
-    user: String,
-}
-
-impl Drop for Slot {
-    fn drop(&mut self) {
-        let mut state = self.pool.state.lock();
-        state.total -= 1;
-        if let Some(mine) = state.by_user.get_mut(&self.user) {
-            *mine -= 1;
-            if *mine == 0 {
-                state.by_user.remove(&self.user);
-            }
-        }
-    }
-}
-
-/// The messages that are being read, and the open watches.
+/// The budgets that all routes of a server share.
 #[derive(Debug)]
 pub struct Inflight {
-    messages: Arc<Pool>,
-    streams: Arc<Pool>,
-    // Apart, like their priority levels, so that tenants cannot take the places of what runs the cluster.
-    node_watches: Arc<Pool>,
-    system_watches: Arc<Pool>,
-    tenant_watches: Arc<Pool>,
+    messages: Budget,
+    past_reads: Budget,
+    // Separate, like their priority levels, so that tenants cannot starve the components that run the cluster.
+    node_watches: Budget,
+    system_watches: Budget,
+    tenant_watches: Budget,
 }
 
 impl Default for Inflight {
     fn default() -> Self {
-        let fair = Share::Fair { reserved: limits::WATCHES_RESERVED, guaranteed: limits::WATCHES_GUARANTEED };
-        let watches = || Pool::with_share(limits::WATCHES_MAX + limits::WATCHES_RESERVED, fair);
+        // Administrators are not counted in these budgets, so they need no reserve.
+        let budget = |shared: usize, floor: usize, guaranteed: usize| {
+            let share = Share::Fair { factor: 1, floor, guaranteed };
+            Budget::new(Limits { capacity: shared + floor, share, reserve: 0 })
+        };
+        let watches = || budget(limits::WATCHES_MAX, limits::WATCHES_RESERVED, limits::WATCHES_GUARANTEED);
         Self {
-            messages: Pool::new(limits::GRPC_MESSAGES_MAX),
-            streams: Pool::new(limits::SERVICE_STREAMS_MAX),
-            node_watches: Pool::with_share(
-                limits::WATCHES_OF_NODES_MAX,
-                Share::Fixed(limits::WATCHES_PER_NODE_MAX),
+            messages: budget(
+                limits::GRPC_MESSAGES_MAX,
+                limits::GRPC_MESSAGES_RESERVED,
+                limits::GRPC_MESSAGES_GUARANTEED,
             ),
+            past_reads: Budget::fair(limits::PAST_READS_MAX),
+            node_watches: Budget::new(Limits::fixed(
+                limits::WATCHES_OF_NODES_MAX,
+                limits::WATCHES_PER_NODE_MAX,
+            )),
             system_watches: watches(),
             tenant_watches: watches(),
         }
@@ -109,34 +47,44 @@ impl Default for Inflight {
 }
 
 impl Inflight {
-    /// Takes a place for a message while it is read: what it asks for is known only then.
-    pub fn enter_message(&self, who: &Identity) -> Result<Option<Slot>, Status> {
+    /// Counts a gRPC message while it is read. It cannot be classified until it is complete.
+    pub fn enter_message(&self, who: &Identity) -> Result<Option<Permit>, Status> {
         if is_trusted(who) {
             return Ok(None);
         }
-        self.messages.enter(&who.caller.user).map(Some).ok_or_else(refused)
+        self.messages.try_acquire(&tenant(&who.caller)).map(Some).ok_or_else(refused)
     }
 
-    /// Takes a place for the lasting answer of a service.
-    pub fn enter_stream(&self, who: &Identity) -> Result<Slot, Status> {
-        self.streams.enter(&who.caller.user).ok_or_else(refused)
+    /// Counts a read of the past, which may scan a whole resource.
+    pub async fn enter_past(&self, who: &Identity) -> Result<Permit, Status> {
+        wait(&self.past_reads, &who.caller).await
     }
 
-    /// Takes a place for a watch while it is open.
-    pub fn enter_watch(&self, who: &Identity) -> Result<Option<Slot>, Status> {
+    /// Counts a watch while it is open.
+    pub fn enter_watch(&self, who: &Identity) -> Result<Option<Permit>, Status> {
         if is_trusted(who) {
             return Ok(None);
         }
-        let user = who.caller.user.as_str();
-        let slot = match service_account_of(user) {
-            Some(("kube-system", _)) => self.system_watches.enter(user),
-            // Whoever has a namespace can make any number of accounts in it.
-            Some((namespace, _)) => self.tenant_watches.enter(&format!("system:serviceaccounts:{namespace}")),
-            None if who.node().is_some() => self.node_watches.enter(user),
-            None => self.tenant_watches.enter(user),
+        let budget = match identity::service_account_of(&who.caller.user) {
+            Some(("kube-system", _)) => &self.system_watches,
+            None if who.node().is_some() => &self.node_watches,
+            Some(_) | None => &self.tenant_watches,
         };
-        slot.map(Some).ok_or_else(|| Status::too_many_requests("too many watches", limits::RETRY_AFTER_S))
+        let permit = budget.try_acquire(&tenant(&who.caller));
+        permit.map(Some).ok_or_else(|| Status::too_many_requests("too many watches", limits::RETRY_AFTER_S))
     }
+}
+
+/// The tenant that a caller's use of any shared budget is charged to.
+pub fn tenant(caller: &Caller) -> Tenant {
+    let name = identity::tenant_of(&caller.user).into();
+    if is_administrator(caller) { Tenant::Administrator(name) } else { Tenant::Named(name) }
+}
+
+/// Waits for one unit of a budget, and fails with 429 if that takes too long.
+pub async fn wait(budget: &Budget, caller: &Caller) -> Result<Permit, Status> {
+    let tenant = tenant(caller);
+    tokio::time::timeout(limits::BUDGET_WAIT_MAX, budget.acquire(&tenant)).await.map_err(|_| refused())
 }
 
 /// 429, with the time after which the client may try again.
@@ -149,9 +97,12 @@ const CONTROL_PLANE: [&str; 3] =
 
 /// Whether somebody could do more harm than to use up memory.
 pub fn is_trusted(who: &Identity) -> bool {
-    who.is_in(MASTERS)
-        || who.is_in(api::identity::PLUGINS)
-        || CONTROL_PLANE.contains(&who.caller.user.as_str())
+    is_administrator(&who.caller)
+}
+
+fn is_administrator(caller: &Caller) -> bool {
+    caller.groups.iter().any(|group| group == MASTERS || group == identity::PLUGINS)
+        || CONTROL_PLANE.contains(&caller.user.as_str())
 }
 
 #[cfg(test)]
@@ -184,19 +135,12 @@ mod tests {
     }
 
     #[test]
-    fn the_guaranteed_places_end_at_the_limit() {
-        let pool = Pool::with_share(10, Share::Fair { reserved: 4, guaranteed: 2 });
-        let held: Vec<_> = (0..20).map_while(|user| pool.enter(&user.to_string())).collect();
-        assert_eq!(held.len(), 10);
-    }
-
-    #[test]
     fn messages_that_are_never_complete_are_bounded() {
         let inflight = Inflight::default();
         let node = Identity::new("system:node:n1", &["system:nodes"]);
         let held: Vec<_> =
             (0..limits::GRPC_MESSAGES_MAX).map_while(|_| inflight.enter_message(&node).ok()).collect();
-        assert_eq!(held.len(), limits::GRPC_MESSAGES_MAX / limits::USER_SHARE);
+        assert_eq!(held.len(), limits::GRPC_MESSAGES_MAX / 2);
         assert!(inflight.enter_message(&Identity::new("ann", &[])).is_ok());
         assert!(inflight.enter_message(&Identity::new("system:kube-scheduler", &[])).is_ok());
     }

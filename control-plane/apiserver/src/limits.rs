@@ -33,6 +33,12 @@ pub const GRPC_MESSAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// belongs to them.
 pub const GRPC_MESSAGES_MAX: usize = 1024;
 
+/// Such messages that a tenant may send however many the others hold.
+pub const GRPC_MESSAGES_GUARANTEED: usize = 4;
+
+/// Messages beyond [`GRPC_MESSAGES_MAX`] that back this guarantee.
+pub const GRPC_MESSAGES_RESERVED: usize = 128;
+
 /// Bytes of one such message: an object and what is around it, or a batch of small ones. If half of them never come to their end, they hold 2 GB.
 pub const GRPC_MESSAGE_BYTES_MAX_OF_OTHERS: usize = 4 * 1024 * 1024;
 
@@ -109,6 +115,9 @@ pub const CONNECTIONS_MAX: usize = 16_384;
 /// that begin in the same one.
 pub const STRANGERS_MAX: usize = 4_096;
 
+/// One in this many authenticated connections is reserved for administrators.
+pub const CONNECTIONS_RESERVE_DIVISOR: usize = 32;
+
 /// Connections that have lost their place and are being closed. With more of them, new ones wait in the kernel's backlog.
 pub const CLOSING_MAX: usize = 512;
 
@@ -170,8 +179,18 @@ pub const RECONCILE_READ_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// The longest pause before a write of such an object is tried again.
 pub const RECONCILE_PAUSE_MAX: Duration = Duration::from_secs(60);
 
-/// Share of a pool one user may hold, as a divisor.
-pub const USER_SHARE: usize = 2;
+/// How long a request waits for its tenant's share of a budget before it gets a 429.
+pub const BUDGET_WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// Concurrent reads of the past. The registry scans for four at a time, so this bounds the queue that a tenant finds there.
+pub const PAST_READS_MAX: usize = 16;
+
+/// Open exec, attach, port-forward, log and proxy streams to one node. With the reserve, this leaves a third of the node's tunnel for
+/// webhooks and metrics.
+pub const NODE_STREAMS_MAX: usize = 512;
+
+/// Concurrent requests to one service, unless it sets its own limit.
+pub const SERVICE_CALLS_MAX: usize = 32;
 
 /// Seconds a refused client is told to wait.
 pub const RETRY_AFTER_S: u32 = 1;
@@ -218,7 +237,7 @@ pub const TUNNEL_BUFFER_BYTES: usize = 32 * 1024;
 /// Bytes of an in-memory channel in flight per direction.
 pub const LOCAL_CHANNEL_BYTES: usize = 1024 * 1024;
 
-/// Lasting answers of services that are open at once, such as logs that are followed and live tables: some hundred open consoles.
+/// Open streamed responses of one service, unless it sets its own limit: some hundred open consoles.
 pub const SERVICE_STREAMS_MAX: usize = 1024;
 
 /// Bytes of an answer that a service reads whole: a page of a list.

@@ -21,6 +21,7 @@ pub async fn serve(
     if is_review(what) {
         return Box::pin(rest::dispatch(verbs, context, request)).await;
     }
+    let _permit = verbs.inflight.enter_past(&context.who).await?;
     let moment = what.moment.filter(|_| what.is_read_only() && !connect::handles(what));
     let registry = match context.registry.at(moment.ok_or_else(past::read_only)?).await {
         // Clients do not show why discovery failed. They get today's, and the reason with their first read.

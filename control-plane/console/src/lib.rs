@@ -91,7 +91,7 @@ pub fn start(
     });
     let tables = Arc::new(Tables::new(access.clone(), threads.clone()));
     access.serve("table", tables.clone());
-    access.serve("search", Arc::new(Search { access: access.clone(), threads }));
+    access.serve("search", Arc::new(Search::new(access.clone(), threads)));
     access.serve("console", Arc::new(Codes { sessions: sessions.clone(), port: port.subscribe() }));
 
     let (frontend, ending) = (Frontend::new(server.clone()), stop.clone());

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 /// Connections on which nobody has signed in. A further one takes the place of the oldest of the address that has most.
 pub const STRANGERS_MAX: usize = 256;
-/// Connections of users; one user has at most half. A browser needs one, and one for each shell.
+/// Connections of users, divided among tenants. A browser needs one, and one for each shell.
 pub const USER_CONNECTIONS_MAX: usize = 512;
 /// Sockets, with those that have lost their place and are being closed.
 pub const SOCKETS_MAX: usize = STRANGERS_MAX + USER_CONNECTIONS_MAX + 64;
@@ -23,8 +23,8 @@ pub const LISTEN_RETRY: Duration = Duration::from_millis(250);
 pub const CODE_LIFETIME: Duration = Duration::from_secs(60);
 /// How long a session lasts at most: a working day, or a night.
 pub const SESSION_LIFETIME: Duration = Duration::from_secs(12 * 3600);
-/// Codes of one user within their lifetime, and sessions of one user. A further code is refused; a further session ends the oldest.
-pub const RECORDS_PER_USER_MAX: usize = 32;
+/// Codes of one tenant within their lifetime, and sessions of one tenant. A further code is refused; a further session ends the oldest.
+pub const RECORDS_PER_TENANT_MAX: usize = 32;
 /// For one operation of the store.
 pub const STORE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often the session of a stream or a shell is checked.
@@ -69,7 +69,13 @@ pub const PAST_TABLES_MAX: usize = 8;
 pub const PAST_PAGE: usize = 500;
 /// Threads that sort, search and print at once.
 pub const THREADS_MAX: usize = 2;
+/// Concurrent table requests, and concurrent searches. This bounds the queue that a tenant finds at those threads.
+pub const CALLS_MAX: usize = 8;
 
+/// The sustained interval between searches of one tenant. A search reads the names of all objects, whatever the caller's permissions.
+pub const SEARCH_INTERVAL: Duration = Duration::from_millis(250);
+/// Searches of one tenant in a burst: one for each keystroke of a long name.
+pub const SEARCH_BURST: u32 = 40;
 /// Results of a search unless the request says otherwise.
 pub const RESULTS_DEFAULT: usize = 50;
 /// Namespaces for which one search asks the authorizer, over all resources.

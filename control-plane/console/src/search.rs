@@ -6,8 +6,9 @@ use std::{
 };
 
 use api::{Status, objects::Scope};
-use apiserver::endpoint::{Access, Answer, Call, Service};
+use apiserver::endpoint::{Access, Answer, Call, Service, tenant};
 use async_trait::async_trait;
+use fair_share::RateLimit;
 use registry::{Catalog, Encoded, ListOptions, Resource};
 use serde::Serialize;
 use serde_json::json;
@@ -22,8 +23,15 @@ use crate::{
 
 /// Answers searches.
 pub(crate) struct Search {
-    pub(crate) access: Access,
-    pub(crate) threads: Threads,
+    access: Access,
+    threads: Threads,
+    rate: RateLimit,
+}
+
+impl Search {
+    pub(crate) fn new(access: Access, threads: Threads) -> Self {
+        Self { access, threads, rate: RateLimit::new(limits::SEARCH_INTERVAL, limits::SEARCH_BURST) }
+    }
 }
 
 /// One result. The order of the fields is that of the results.
@@ -54,7 +62,14 @@ struct Run<'a> {
 
 #[async_trait]
 impl Service for Search {
+    fn calls_max(&self) -> usize {
+        limits::CALLS_MAX
+    }
+
     async fn serve(&self, call: Call) -> Result<Answer, Status> {
+        if !self.rate.admit(&tenant(&call.caller), Instant::now()) {
+            return Err(Status::too_many_requests("too many searches, please try again later", 1));
+        }
         let words = Words::parse(&call.query.text("q"))?;
         let limit = view::count(&call.query, "limit", limits::RESULTS_DEFAULT)?.min(limits::ROWS_MAX);
         let view = View::of(&self.access, &call).await?;

@@ -1,7 +1,7 @@
 //! Codes and sessions, as the store keeps them.
 //!
 //! ```text
-//! key    /kontiki/console/{codes,sessions}/OWNER/ID    OWNER: a hash of the user's name; ID: a hash of the secrets
+//! key    /kontiki/console/{codes,sessions}/OWNER/ID    OWNER: a hash of the user's tenant; ID: a hash of the secrets
 //! value  AES-256-GCM of {"credential": ..., "expires": ...}, under another hash of the secrets
 //! token  OWNER.SECRET                                  the code, or what the page sends in a header
 //! ```
@@ -61,7 +61,7 @@ struct Place {
 }
 
 impl Sessions {
-    /// Makes a code that stands for the credential of `user`. That takes no right and writes to the store, so a user gets only few
+    /// Makes a code that stands for the credential of `user`. That takes no right and writes to the store, so a tenant gets only few
     /// within their lifetime.
     pub(crate) async fn issue_code(
         &self,
@@ -73,9 +73,9 @@ impl Sessions {
         let place = self.place(CODES, &code, "")?;
         let issued = Range { count_only: true, ..Range::new(KeyRange::prefix(place.owner_prefix.clone())) };
         if usize::try_from(in_time(self.kv.range(issued)).await?.count)
-            .is_ok_and(|count| count >= limits::RECORDS_PER_USER_MAX)
+            .is_ok_and(|count| count >= limits::RECORDS_PER_TENANT_MAX)
         {
-            return Err(Status::too_many_requests("too many sign-ins of this user within a minute", 10));
+            return Err(Status::too_many_requests("too many sign-ins within a minute", 10));
         }
         Ok((code, self.put(&place, credential, limits::CODE_LIFETIME, now).await?))
     }
@@ -188,7 +188,7 @@ impl Sessions {
         let range = Range { keys_only: true, ..Range::new(KeyRange::prefix(owner_prefix.to_owned())) };
         let mut all = in_time(self.kv.range(range)).await?.kvs;
         all.sort_by_key(|record| std::cmp::Reverse(record.create_revision));
-        for old in all.into_iter().skip(limits::RECORDS_PER_USER_MAX) {
+        for old in all.into_iter().skip(limits::RECORDS_PER_TENANT_MAX) {
             // Another server may have been faster. Otherwise the next record tries again.
             _ = in_time(self.kv.lease_revoke(old.lease)).await;
         }
@@ -214,7 +214,8 @@ fn nonce() -> aead::Nonce {
 }
 
 fn new_token(user: &str) -> Result<String, Status> {
-    let owner = URL_SAFE_NO_PAD.encode(digest::digest(&digest::SHA256, user.as_bytes()));
+    let owner =
+        URL_SAFE_NO_PAD.encode(digest::digest(&digest::SHA256, api::identity::tenant_of(user).as_bytes()));
     Ok(format!("{owner}.{}", new_secret()?))
 }
 
@@ -269,7 +270,7 @@ mod tests {
     #[tokio::test]
     async fn a_user_gets_few_codes_also_if_they_are_used() {
         let sessions = sessions();
-        for _ in 0..limits::RECORDS_PER_USER_MAX {
+        for _ in 0..limits::RECORDS_PER_TENANT_MAX {
             let (code, _) = sessions.issue_code("ann", credential(), at(0)).await.unwrap();
             sessions.redeem(&code, at(0)).await.unwrap();
         }
@@ -305,16 +306,26 @@ mod tests {
         let sessions = sessions();
         let (bobs, _) = sessions.begin("bob", credential(), None, at(0)).await.unwrap();
         let (first, _) = sessions.begin("ann", credential(), None, at(0)).await.unwrap();
-        for _ in 0..limits::RECORDS_PER_USER_MAX {
+        for _ in 0..limits::RECORDS_PER_TENANT_MAX {
             sessions.begin("ann", credential(), None, at(0)).await.unwrap();
         }
         assert_eq!(code_of(sessions.find(&first, at(1)).await), 401);
         assert_eq!(code_of(sessions.find(&bobs, at(1)).await), 200);
         let stored = sessions.kv.range(Range::new(KeyRange::prefix(SESSIONS))).await.unwrap().kvs;
-        assert_eq!(stored.len(), limits::RECORDS_PER_USER_MAX + 1);
+        assert_eq!(stored.len(), limits::RECORDS_PER_TENANT_MAX + 1);
         let all = format!("{stored:?}");
         assert!(
             !all.contains("the-bearer-token") && !all.contains(&bobs.cookie) && !all.contains(&bobs.token)
         );
+    }
+
+    #[tokio::test]
+    async fn more_service_accounts_do_not_get_more_codes() {
+        let sessions = sessions();
+        for number in 0..=limits::RECORDS_PER_TENANT_MAX {
+            let account = api::identity::service_account_user("shop", &format!("a{number}"));
+            let issued = sessions.issue_code(&account, credential(), at(0)).await;
+            assert_eq!(issued.is_ok(), number < limits::RECORDS_PER_TENANT_MAX);
+        }
     }
 }

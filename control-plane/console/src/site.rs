@@ -109,7 +109,7 @@ impl Site {
         }
         let secrets = headers::secrets(request.headers()).ok_or_else(signed_out)?;
         let (record, caller) = self.check(&secrets).await?;
-        peer.permit.belongs_to(&caller.user);
+        peer.permit.belongs_to(&caller);
         match (method.as_str(), path.as_str()) {
             ("GET", SESSION) => Ok(in_json(&self.describe(&caller, record.expires))),
             ("DELETE", SESSION) => self.sessions.end(&record).await.map(|()| in_json(&json!({}))),

@@ -35,7 +35,6 @@ mod restore;
 mod rights;
 mod selection;
 mod timeline;
-mod turns;
 pub mod wire;
 
 use std::sync::Arc;
@@ -45,7 +44,7 @@ use apiserver::endpoint::{Access, Answer, Call, Service};
 use async_trait::async_trait;
 use http::Method;
 
-use crate::{restore::Mode, turns::Turns};
+use crate::restore::Mode;
 
 /// Has the API server answer the paths of this crate.
 pub fn serve(access: &Access) {
@@ -56,7 +55,7 @@ pub fn serve(access: &Access) {
         ("rollback", Operation::Restore(Mode::Rollback), limits::COMPARISONS_MAX),
         ("purge", Operation::Purge, limits::COMPARISONS_MAX),
     ] {
-        access.serve(name, Arc::new(Route { access: access.clone(), operation, turns: Turns::new(at_once) }));
+        access.serve(name, Arc::new(Route { access: access.clone(), operation, at_once }));
     }
 }
 
@@ -71,11 +70,15 @@ enum Operation {
 struct Route {
     access: Access,
     operation: Operation,
-    turns: Turns,
+    at_once: usize,
 }
 
 #[async_trait]
 impl Service for Route {
+    fn calls_max(&self) -> usize {
+        self.at_once
+    }
+
     async fn serve(&self, call: Call) -> Result<Answer, Status> {
         if !call.path.is_empty() {
             return Err(Status::no_such_resource());
@@ -87,8 +90,6 @@ impl Service for Route {
         if call.method != method {
             return Err(Status::failure(Reason::MethodNotAllowed, format!("only {method} is allowed")));
         }
-        let turn = tokio::time::timeout(limits::TURN_WAIT_MAX, self.turns.take(&call.caller.user)).await;
-        let _turn = turn.map_err(|_| Status::too_many_requests("too many requests read the past", 1))?;
         let access = &self.access;
         match self.operation {
             Operation::History => Answer::json(&Box::pin(timeline::history(access, &call)).await?),

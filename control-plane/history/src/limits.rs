@@ -8,9 +8,6 @@ pub const HISTORIES_MAX: usize = 16;
 /// Requests of each other sort that run at once. Each may hold [`LOADED_BYTES_MAX`].
 pub const COMPARISONS_MAX: usize = 4;
 
-/// How long a request waits for its turn before it is refused with 429.
-pub const TURN_WAIT_MAX: Duration = Duration::from_secs(10);
-
 /// Entries in a page of history, unless the request says otherwise.
 pub const ENTRIES_DEFAULT: usize = 50;
 

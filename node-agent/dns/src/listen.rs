@@ -2,16 +2,16 @@
 //! with the same sockets and no query is lost.
 
 use std::{
-    collections::HashMap,
     io,
     net::{IpAddr, SocketAddr},
     sync::Arc,
 };
 
+use fair_share::{Budget, Limits, Tenant};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream, UdpSocket},
-    sync::{OwnedSemaphorePermit, Semaphore},
+    sync::Semaphore,
     time::{sleep, timeout},
 };
 use tokio_util::task::TaskTracker;
@@ -67,13 +67,14 @@ pub(crate) async fn udp(socket: UdpSocket, handler: &Arc<Handler>, tasks: &TaskT
 /// Cancel-safe: what was accepted is in a task of `tasks`.
 pub(crate) async fn tcp(listener: TcpListener, handler: &Arc<Handler>, tasks: &TaskTracker) {
     let slots = Arc::new(Semaphore::new(limits::TCP_CONNECTIONS_MAX));
-    let mut clients = Clients::default();
+    let clients =
+        Budget::new(Limits::fixed(limits::TCP_CONNECTIONS_MAX, limits::TCP_CONNECTIONS_PER_CLIENT_MAX));
     while let Ok(slot) = slots.clone().acquire_owned().await {
         let Ok((mut stream, client)) = listener.accept().await else {
             sleep(limits::SOCKET_RETRY).await;
             continue;
         };
-        let Some(client_slot) = clients.admit(client.ip()) else {
+        let Some(client_slot) = clients.try_acquire(&Tenant::Address(client.ip())) else {
             debug!(%client, "a DNS client has too many TCP connections");
             continue;
         };
@@ -82,24 +83,8 @@ pub(crate) async fn tcp(listener: TcpListener, handler: &Arc<Handler>, tasks: &T
             // Otherwise the second of two answers would wait for the acknowledgement of the first.
             _ = stream.set_nodelay(true);
             while exchange(&mut stream, client.ip(), &handler).await.is_ok() {}
-            drop((slot, client_slot));
+            drop((client_slot, slot));
         });
-    }
-}
-
-/// The free slots for TCP connections of each client address.
-#[derive(Default)]
-struct Clients(HashMap<IpAddr, Arc<Semaphore>>);
-
-impl Clients {
-    fn admit(&mut self, client: IpAddr) -> Option<OwnedSemaphorePermit> {
-        const MAX: usize = limits::TCP_CONNECTIONS_PER_CLIENT_MAX;
-        if !self.0.contains_key(&client) {
-            // Forgetting those without a connection bounds the map by the number of connections.
-            self.0.retain(|_, slots| slots.available_permits() < MAX);
-        }
-        let slots = self.0.entry(client).or_insert_with(|| Arc::new(Semaphore::new(MAX)));
-        Arc::clone(slots).try_acquire_owned().ok()
     }
 }
 

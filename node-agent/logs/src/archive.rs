@@ -16,7 +16,6 @@ use async_recursion::async_recursion as boxed;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use prometheus_text::{Format, Kind, Page};
-use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, warn};
 
@@ -45,7 +44,7 @@ pub struct Archive {
     lost_bytes: [AtomicU64; 2],
     /// Whether a file could not be linked because the two directories are on different mounts.
     is_across_mounts: AtomicBool,
-    pub(crate) searches: Semaphore,
+    pub(crate) searches: fair_share::Budget,
 }
 
 #[derive(Default)]
@@ -92,7 +91,7 @@ impl Archive {
             removed_bytes: AtomicU64::new(0),
             lost_bytes: Default::default(),
             is_across_mounts: AtomicBool::new(false),
-            searches: Semaphore::new(limits::SEARCHES_MAX),
+            searches: fair_share::Budget::fair(limits::SEARCHES_MAX),
         }
     }
 

@@ -7,6 +7,7 @@ use api::{
     selector::LabelSelector,
 };
 use async_recursion::async_recursion as boxed;
+use fair_share::Tenant;
 use jiff::Timestamp;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
@@ -54,8 +55,13 @@ impl Archive {
     pub async fn search(self: Arc<Self>, search: Search) -> Result<Found, SearchError> {
         let stop = CancellationToken::new();
         let _stop = stop.clone().drop_guard();
+        // A search of all namespaces requires cluster-wide permissions.
+        let tenant = match search.namespace.as_str() {
+            "" => Tenant::Administrator("".into()),
+            namespace => Tenant::Named(namespace.into()),
+        };
         let in_turn = async {
-            let _turn = self.searches.acquire().await;
+            let _turn = self.searches.acquire(&tenant).await;
             let archive = Arc::clone(&self);
             tokio::task::spawn_blocking(move || archive.find(&search, Timestamp::now(), &stop)).await
         };

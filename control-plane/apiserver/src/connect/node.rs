@@ -1,25 +1,28 @@
 //! The way to a node agent: its address, and a connection that proves both sides.
 
 use std::{
+    collections::HashMap,
     net::IpAddr,
     sync::{Arc, LazyLock},
 };
 
 use api::{GroupVersionResource, Status, certificates::Certificate, objects::Target};
 use arc_swap::ArcSwapOption;
+use fair_share::{Budget, Permit};
 use http::Request;
 use http_client::{Sender, Stream, tls::Trust};
 use hyper::body::Incoming;
-use registry::Registry;
+use parking_lot::Mutex;
+use registry::{Caller, Registry};
 use rustls::{ClientConfig, RootCertStore, client::verify_server_name, server::ParsedCertificate};
 use rustls_pki_types::{CertificateDer, ServerName};
 use serde_json::Value;
 use tokio_rustls::TlsConnector;
-use tokio_util::task::TaskTracker;
+use tokio_util::{io::InspectReader, task::TaskTracker};
 
 use crate::{
     dialer::{self, Dialer, Placement, explain},
-    limits,
+    inflight, limits,
     reply::Body,
 };
 
@@ -35,6 +38,8 @@ pub struct NodeClient {
     tls: ArcSwapOption<ClientConfig>,
     dialer: Arc<Dialer>,
     tasks: TaskTracker,
+    /// The streams that users have open, by node.
+    streams: Mutex<HashMap<String, Budget>>,
 }
 
 /// Where a node agent listens.
@@ -51,7 +56,7 @@ pub struct Address {
 impl NodeClient {
     /// Without TLS settings every connection is refused. Connections are driven by `tasks`.
     pub fn new(tls: Option<Arc<ClientConfig>>, dialer: Arc<Dialer>, tasks: TaskTracker) -> Self {
-        Self { tls: ArcSwapOption::new(tls), dialer, tasks }
+        Self { tls: ArcSwapOption::new(tls), dialer, tasks, streams: Mutex::default() }
     }
 
     /// Replaces the TLS settings for connections from now on.
@@ -59,8 +64,18 @@ impl NodeClient {
         self.tls.store(Some(tls));
     }
 
-    /// A connection to a node agent over mutual TLS.
-    pub async fn connect(&self, address: &Address) -> Result<Sender, Status> {
+    /// Waits until the caller's tenant may open another stream to a node or to its pods.
+    pub async fn admit(&self, node: &str, caller: &Caller) -> Result<Permit, Status> {
+        let budget = {
+            let mut streams = self.streams.lock();
+            streams.retain(|_, budget| budget.is_in_use());
+            streams.entry(node.to_owned()).or_insert_with(|| Budget::fair(limits::NODE_STREAMS_MAX)).clone()
+        };
+        inflight::wait(&budget, caller).await
+    }
+
+    /// A connection to a node agent over mutual TLS. Only the server's own, short requests have no permit.
+    pub async fn connect(&self, address: &Address, permit: Option<Permit>) -> Result<Sender, Status> {
         let tls = self
             .tls
             .load_full()
@@ -78,28 +93,32 @@ impl NodeClient {
         if !shown.is_some_and(|shown| may_be_of(shown, &address.node)) {
             return Err(failed(format!("the certificate there is not that of node {}", address.node)));
         }
-        self.handshake(Box::new(stream)).await
+        self.handshake(Box::new(stream), permit).await
     }
 
     /// A connection to a pod that speaks TLS, whoever has signed its certificate: the API knows of no CA for pods.
-    pub async fn connect_unverified(&self, to: &dialer::Target) -> Result<Sender, Status> {
+    pub async fn connect_unverified(&self, to: &dialer::Target, permit: Permit) -> Result<Sender, Status> {
         let open = async {
             let name = ServerName::try_from(to.host.clone()).map_err(std::io::Error::other)?;
             let stream = self.dialer.dial(to).await?;
             TlsConnector::from(Arc::clone(&*POD_TLS)).connect(name, stream).await
         };
         let stream = within(open).await.map_err(|why| unreachable(to, &why))?;
-        self.handshake(Box::new(stream)).await
+        self.handshake(Box::new(stream), Some(permit)).await
     }
 
     /// A plain connection to a pod.
-    pub async fn connect_plain(&self, to: &dialer::Target) -> Result<Sender, Status> {
+    pub async fn connect_plain(&self, to: &dialer::Target, permit: Permit) -> Result<Sender, Status> {
         let stream = self.dialer.dial(to).await.map_err(|why| unreachable(to, &explain(&why)))?;
-        self.handshake(stream).await
+        self.handshake(stream, Some(permit)).await
     }
 
-    async fn handshake(&self, stream: Box<dyn Stream>) -> Result<Sender, Status> {
-        let (sender, connection) = http_client::handshake(stream)
+    async fn handshake(&self, stream: Box<dyn Stream>, permit: Option<Permit>) -> Result<Sender, Status> {
+        // The stream owns the permit, because an upgraded stream outlives the task below.
+        let stream = InspectReader::new(stream, move |_: &[u8]| {
+            let _held = &permit;
+        });
+        let (sender, connection) = http_client::handshake(Box::new(stream))
             .await
             .map_err(|e| Status::unavailable(format!("error dialing backend: {e}")))?;
         self.tasks.spawn(async move {

@@ -53,7 +53,8 @@ pub async fn log(nodes: &NodeClient, context: &Context, request: Request<Incomin
     }
     let address = node::locate(&context.registry, node_of(&pod)).await?;
     let uri = format!("{}?{}", path("containerLogs", &pod, Some(&container)), query.encode());
-    let mut sender = nodes.connect(&address).await?;
+    let permit = nodes.admit(&address.node, &context.who.caller).await?;
+    let mut sender = nodes.connect(&address, Some(permit)).await?;
     let onward = tunnel::request(Method::GET, &uri, &address.ip.to_string())?;
     let answer = node::send(&mut sender, onward).await?;
     if !answer.status().is_success() {
@@ -128,7 +129,8 @@ pub async fn stream(nodes: &NodeClient, context: &Context, request: Request<Inco
         return Err(Status::bad_request(format!("pod {} does not have a host assigned", meta::name(&pod))));
     }
     let address = node::locate(&context.registry, node_of(&pod)).await?;
-    let sender = nodes.connect(&address).await?;
+    let permit = nodes.admit(&address.node, &context.who.caller).await?;
+    let sender = nodes.connect(&address, Some(permit)).await?;
     let uri = format!("{path}?{}", query.encode());
     tunnel::upgrade(context, request, sender, &uri, &address.ip.to_string()).await
 }

@@ -127,7 +127,8 @@ pub async fn node(nodes: &NodeClient, context: &Context, request: Request<Incomi
     if let Some(elsewhere) = without_slash(context, &request) {
         return Ok(elsewhere);
     }
-    let sender = nodes.connect(&address).await.map_err(unreached)?;
+    let permit = nodes.admit(&address.node, &context.who.caller).await?;
+    let sender = nodes.connect(&address, Some(permit)).await.map_err(unreached)?;
     forward(context, request, sender, &address.ip.to_string()).await
 }
 
@@ -144,9 +145,11 @@ async fn to_pod(
     if let Some(elsewhere) = without_slash(context, &request) {
         return Ok(elsewhere);
     }
+    let node = to.placement.as_ref().map_or("", |placement| placement.node.as_str());
+    let permit = nodes.admit(node, &context.who.caller).await?;
     let sender = match named.scheme {
-        "https" => nodes.connect_unverified(&to).await,
-        _ => nodes.connect_plain(&to).await,
+        "https" => nodes.connect_unverified(&to, permit).await,
+        _ => nodes.connect_plain(&to, permit).await,
     };
     let sender = sender.map_err(unreached)?;
     forward(context, request, sender, &to.authority()).await

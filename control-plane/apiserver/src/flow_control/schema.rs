@@ -84,7 +84,8 @@ impl Schema {
     /// What tells the flow of a request from the others of this schema.
     pub(super) fn distinguisher<'a>(&self, who: &'a Caller, what: &'a Attributes) -> &'a str {
         match self.distinguisher_method {
-            Some(Distinguisher::ByUser) => &who.user,
+            // Unlike upstream, where a tenant gains a flow with each service account that it creates.
+            Some(Distinguisher::ByUser) => api::identity::tenant_of(&who.user),
             Some(Distinguisher::ByNamespace) => &what.namespace,
             None => "",
         }

@@ -94,7 +94,7 @@ impl Samples {
 
 async fn ask(metrics: &ResourceMetrics, name: &str) -> Result<String, Status> {
     let address = node::locate(&metrics.registry, name).await?;
-    let mut sender = metrics.nodes.connect(&address).await?;
+    let mut sender = metrics.nodes.connect(&address, None).await?;
     let request = tunnel::request(Method::GET, "/metrics/resource", &address.ip.to_string())?;
     let answer = node::send(&mut sender, request).await?;
     if !answer.status().is_success() {

@@ -168,7 +168,7 @@ impl Access {
         let address = node::locate(&self.registry, name).await?;
         let host = SocketAddr::new(address.ip, address.port).to_string();
         request.headers_mut().insert(header::HOST, HeaderValue::try_from(host).map_err(Status::internal)?);
-        let mut sender = nodes.connect(&address).await?;
+        let mut sender = nodes.connect(&address, None).await?;
         Ok(node::send(&mut sender, request.map(http_client::full)).await?.map(boxed_body))
     }
 

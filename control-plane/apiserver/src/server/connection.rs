@@ -70,7 +70,7 @@ impl Connection {
     /// A request was authenticated.
     pub fn belongs_to(&self, who: &Identity) {
         if let Some(permit) = self.permit.as_ref().filter(|_| !who.is_anonymous()) {
-            permit.belongs_to(&who.caller.user);
+            permit.belongs_to(&who.caller);
         }
     }
 

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
 
 mod aggregation;
+mod budgets;
 mod connect;
 mod delegation;
 mod flow_control;

@@ -65,6 +65,10 @@ struct Selected {
 
 #[async_trait]
 impl Service for Tables {
+    fn calls_max(&self) -> usize {
+        limits::CALLS_MAX
+    }
+
     async fn serve(&self, call: Call) -> Result<Answer, Status> {
         let request = Request::read(&self.access, &call).await?;
         let Selected { revision, total, page, unread, objects } = match request.view.past {

@@ -6,8 +6,6 @@ use api::log_search::PAGE_BYTES_MAX;
 
 /// Searches at once on one server. Each holds up to two pages.
 pub const SEARCHES_MAX: usize = 64;
-/// Searches at once of one user, so that nobody takes all.
-pub const SEARCHES_PER_USER_MAX: usize = 16;
 /// Bytes of all parameters of a search.
 pub const PARAMETERS_BYTES_MAX: usize = 4 << 10;
 /// Nodes that one search asks at once.

@@ -20,7 +20,6 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use jiff::{SignedDuration, Timestamp};
-use parking_lot::Mutex;
 
 use self::{nodes::Agents, session::Session};
 
@@ -28,30 +27,12 @@ use self::{nodes::Agents, session::Session};
 pub struct Logs {
     access: Access,
     agents: Arc<Agents>,
-    /// The user of each search that is under way.
-    users: Arc<Mutex<Vec<String>>>,
-}
-
-/// A search's place among those that may be under way.
-struct Seat {
-    users: Arc<Mutex<Vec<String>>>,
-    user: String,
 }
 
 impl Logs {
     /// Over the nodes of this server's cluster.
     pub fn new(access: Access) -> Self {
-        Self { agents: Arc::new(Agents::new(access.clone())), access, users: Arc::default() }
-    }
-
-    fn seat(&self, user: &str) -> Result<Seat, Status> {
-        let mut users = self.users.lock();
-        let own = users.iter().filter(|other| *other == user).count();
-        if users.len() >= limits::SEARCHES_MAX || own >= limits::SEARCHES_PER_USER_MAX {
-            return Err(Status::too_many_requests("too many searches of logs are under way", 5));
-        }
-        users.push(user.to_owned());
-        Ok(Seat { users: Arc::clone(&self.users), user: user.to_owned() })
+        Self { agents: Arc::new(Agents::new(access.clone())), access }
     }
 
     fn created(&self, namespace: &str) -> Option<Timestamp> {
@@ -63,6 +44,10 @@ impl Logs {
 
 #[async_trait]
 impl Service for Logs {
+    fn streams_max(&self) -> usize {
+        limits::SEARCHES_MAX
+    }
+
     async fn serve(&self, call: Call) -> Result<Answer, Status> {
         if call.method != http::Method::GET || !call.path.is_empty() {
             return Err(Status::no_such_resource());
@@ -79,22 +64,12 @@ impl Service for Logs {
             let created = self.created(&namespace).unwrap_or(now);
             search.after = search.after.take().max(Some(Position::before(created)));
         }
-        let seat = self.seat(&call.caller.user)?;
         let session = Session::new(self.agents.clone(), search, now);
-        let rounds = stream::unfold((session, seat), |(mut session, seat)| async move {
+        let rounds = stream::unfold(session, |mut session| async move {
             let items = session.next().await?;
-            Some((encode(&items), (session, seat)))
+            Some((encode(&items), session))
         });
         Ok(Answer::stream("application/x-ndjson", rounds.take_until(forbidden)))
-    }
-}
-
-impl Drop for Seat {
-    fn drop(&mut self) {
-        let mut users = self.users.lock();
-        if let Some(at) = users.iter().position(|user| *user == self.user) {
-            users.swap_remove(at);
-        }
     }
 }
 

@@ -14,13 +14,13 @@ mod render;
 use std::sync::Arc;
 
 use api::{GroupVersionResource, Reason, Status, objects::Scope};
-use apiserver::endpoint::{Access, Answer, Call, Service};
+use apiserver::endpoint::{Access, Answer, Call, Service, tenant};
 use async_trait::async_trait;
+use fair_share::Budget;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use http::{HeaderValue, Method, header};
 use prometheus_text::Format;
 use registry::ListOptions;
-use tokio::sync::Semaphore;
 
 /// Where it is served. All servers answer the same, so a collector asks one.
 pub const PATH: &str = "/metrics/state";
@@ -28,13 +28,13 @@ pub const PATH: &str = "/metrics/state";
 /// Serves `kube_*` at [`PATH`].
 pub struct State {
     access: Access,
-    scrapes: Arc<Semaphore>,
+    scrapes: Budget,
 }
 
 impl State {
     /// Reads the objects of this server.
     pub fn new(access: Access) -> Self {
-        Self { access, scrapes: Arc::new(Semaphore::new(limits::SCRAPES_MAX)) }
+        Self { access, scrapes: Budget::fair(limits::SCRAPES_MAX) }
     }
 }
 
@@ -44,8 +44,8 @@ impl Service for State {
         if call.method != Method::GET {
             return Err(Status::failure(Reason::MethodNotAllowed, "metrics are read by GET"));
         }
-        let busy = |_| Status::too_many_requests("too many scrapes of the state are under way", 1);
-        let permit = Arc::new(self.scrapes.clone().try_acquire_owned().map_err(busy)?);
+        let busy = || Status::too_many_requests("too many scrapes of the state are under way", 1);
+        let permit = Arc::new(self.scrapes.try_acquire(&tenant(&call.caller)).ok_or_else(busy)?);
         let (registry, mut lists) = (self.access.registry(), Vec::new());
         for (index, table) in families::TABLES.iter().enumerate() {
             let resource = GroupVersionResource::new(table.group, table.version, table.resource);

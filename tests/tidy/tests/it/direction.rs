@@ -9,6 +9,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("proto", &[]),
     ("http-client", &[]),
     ("prometheus-text", &[]),
+    ("fair-share", &[]),
     ("go-duration", &[]),
     ("durable-file", &[]),
     ("api", &[]),
