@@ -181,7 +181,7 @@ impl Default for Options {
             name: String::new(),
             address: IpAddr::V4(Ipv4Addr::LOCALHOST),
             secondary_address: None,
-            port: 10250,
+            port: api::listeners::AGENT.port,
             data_dir: PathBuf::new(),
             instance: String::new(),
             servers: Vec::new(),
@@ -371,6 +371,7 @@ impl Options {
             node_name: self.name.clone(),
             service_cidr,
             cluster_cidr,
+            has_ingress: !self.disable.contains(&crate::Component::Ingress),
         };
         self.service_cidr.iter().zip(self.cluster_cidr.iter()).map(options).map(Proxy::new).collect()
     }

@@ -36,6 +36,7 @@ pub(crate) fn plugins(
             rotating_ca,
             external_cloud_provider: options.cloud_provider.is_some()
                 || options.disable.contains(&Component::LoadBalancer),
+            built_in_ingress: !options.disable.contains(&Component::Ingress),
             node_eviction: options.node_eviction,
             local_volume_grace_seconds: options.local_volume_grace_s,
             ..controller_options(options.cluster_cidr, options.node_grace_s, pki.ca().to_owned())

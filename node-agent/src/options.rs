@@ -161,7 +161,7 @@ impl Default for Options {
             cluster_domain: "cluster.local".into(),
             resolv_conf: PathBuf::from("/etc/resolv.conf"),
             pods_max: limits::PODS_MAX,
-            server_addr: SocketAddr::from((Ipv4Addr::UNSPECIFIED, 10250)),
+            server_addr: SocketAddr::from((Ipv4Addr::UNSPECIFIED, api::listeners::AGENT.port)),
             server_tls: None,
             cgroup_root: String::new(),
             eviction_hard: eviction::signal::DEFAULTS.map(|(name, text)| (name.into(), text.into())).into(),

@@ -15,6 +15,7 @@ mod invalid;
 #[doc(hidden)]
 pub mod known_bugs;
 pub mod kubeconfig;
+pub mod listeners;
 pub mod log_search;
 pub mod meta;
 pub mod names;

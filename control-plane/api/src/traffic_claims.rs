@@ -32,16 +32,8 @@ pub const EXTERNAL_PORTS_MAX: usize = 4096;
 
 /// What the nodes themselves use a port for, if they do.
 pub fn reserved(protocol: &str, port: i32) -> Option<&'static str> {
-    match (protocol, port) {
-        ("TCP", 22) => Some("SSH"),
-        ("TCP", 2379 | 2380) => Some("the store"),
-        ("TCP", 6443) => Some("the API server"),
-        ("TCP", 7443) => Some("the console"),
-        ("TCP", 10_250) => Some("the node agent"),
-        ("TCP", 10_256) => Some("the health check of the service proxy"),
-        ("UDP", 4789) => Some("VXLAN"),
-        _ => NODE_PORTS.contains(&port).then_some("node ports"),
-    }
+    let purpose = crate::listeners::find(protocol, port).map(|listener| listener.purpose);
+    purpose.or(NODE_PORTS.contains(&port).then_some("node ports"))
 }
 
 /// Whether the nodes serve Ingresses on a port.

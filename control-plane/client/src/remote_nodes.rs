@@ -23,7 +23,7 @@ pub const ENDPOINT: &str = "multicluster.kontiki.io/wireguard-endpoint";
 /// The type of the Node condition that says whether the node's tunnel is set up.
 pub const CONDITION: &str = "ClusterSetNetworkReady";
 /// The UDP port of the tunnel. The one below is for WireGuard within a cluster.
-pub const PORT: u16 = 51823;
+pub const PORT: u16 = api::listeners::CLUSTER_SET.port;
 /// On an imported EndpointSlice: the name of the cluster that its endpoints are in.
 pub const SOURCE_CLUSTER: &str = "multicluster.kubernetes.io/source-cluster";
 

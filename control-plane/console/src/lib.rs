@@ -58,7 +58,7 @@ use self::{
 pub use self::{files::Files, oidc::OidcOptions};
 
 /// The usual port of the console.
-pub const PORT: u16 = 7443;
+pub const PORT: u16 = api::listeners::CONSOLE.port;
 
 /// What a console is started with.
 #[derive(Clone, Debug, Default)]

@@ -94,6 +94,8 @@ pub struct Options {
     pub autoscaler_tolerance: f64,
     /// Whether Services of type `LoadBalancer` without a class are left to a cloud-controller-manager. Default false.
     pub external_cloud_provider: bool,
+    /// Whether ports 80 and 443 of the nodes are reserved for the built-in ingress proxy. Default true.
+    pub built_in_ingress: bool,
     /// Seconds that a deleted ServiceCIDR stays at least, so that every server has stopped taking addresses from it.
     /// Default 10, as upstream.
     pub service_cidr_grace_seconds: u64,
@@ -126,6 +128,7 @@ impl Default for Options {
             autoscaler_readiness_delay_seconds: 30,
             autoscaler_tolerance: 0.1,
             external_cloud_provider: false,
+            built_in_ingress: true,
             service_cidr_grace_seconds: 10,
             local_volume_grace_seconds: 0,
             root_ca: String::new(),

@@ -170,6 +170,7 @@ impl Node {
                     node_name: "n".into(),
                     service_cidr,
                     cluster_cidr,
+                    has_ingress: true,
                 };
                 Proxy::new(options).run(informers.clone(), ending.clone())
             });

@@ -46,7 +46,7 @@ pub use token::Token;
 use crate::files::FileError;
 
 /// Port of `kontiki server` unless it was given another.
-pub const SERVER_PORT: u16 = 6443;
+pub const SERVER_PORT: u16 = api::listeners::API_SERVER.port;
 
 /// The file in a data directory that says as what a machine has joined.
 const JOINED: &str = "joined.json";

@@ -27,7 +27,7 @@ use crate::{
 };
 
 /// Port at which the members of the store reach each other unless they are given another, as etcd's.
-pub const PEER_PORT: u16 = 2380;
+pub const PEER_PORT: u16 = api::listeners::STORE_PEERS.port;
 /// The flag that gives the address of a server.
 const FLAG: &str = "--advertise";
 

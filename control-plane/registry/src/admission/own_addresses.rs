@@ -7,7 +7,13 @@
 
 use std::{collections::BTreeSet, net::IpAddr, sync::Arc};
 
-use api::{Status, pointer::Pointer as _, protected::SERVERS, traffic_claims::EXTERNAL_PORTS_MAX};
+use api::{
+    Status,
+    listeners::{self, Listener, Scope},
+    pointer::Pointer as _,
+    protected::SERVERS,
+    traffic_claims::EXTERNAL_PORTS_MAX,
+};
 use serde_json::Value;
 
 use super::{Operation, Request};
@@ -103,8 +109,8 @@ async fn binding(request: &Request<'_>, binding: &Value) -> Result<Option<String
 
 /// Only where the pod's node is known: a port that is taken on one is free on others.
 async fn pod(request: &Request<'_>, pod: &Value, node: &str) -> Result<Option<String>, Status> {
-    let ports = taken_by_pod(pod);
-    if ports.is_empty() || node.is_empty() {
+    let ports = taken_by_pod(pod, "TCP");
+    if (ports.is_empty() && taken_by_pod(pod, "UDP").is_empty()) || node.is_empty() {
         return Ok(None);
     }
     let Some(found) = request.find("", "nodes", "", node).await? else { return Ok(None) };
@@ -113,19 +119,37 @@ async fn pod(request: &Request<'_>, pod: &Value, node: &str) -> Result<Option<St
         return Ok(Some(format!("hostPort: node {node:?} answers on port {port}")));
     }
     let servers = servers(request).await?;
-    let mut here = servers.iter().filter(|(ip, _)| addresses(&tree).any(|own| own == *ip));
-    let taken = here.find(|(_, port)| ports.contains(port));
-    Ok(taken.map(|(_, port)| format!("hostPort: the API server answers on port {port} of node {node:?}")))
+    let here: Vec<_> = servers.iter().filter(|(ip, _)| addresses(&tree).any(|own| own == *ip)).collect();
+    if let Some((_, port)) = here.iter().find(|(_, port)| ports.contains(port)) {
+        return Ok(Some(format!("hostPort: the API server answers on port {port} of node {node:?}")));
+    }
+    Ok(shadowed_listener(pod, !here.is_empty()).map(|Listener { port, purpose, .. }| {
+        format!("hostPort: port {port} of node {node:?} is used for {purpose}")
+    }))
 }
 
-/// The TCP ports of the node that are led to a pod. In the node's own network nothing is led anywhere.
-fn taken_by_pod(pod: &Value) -> Vec<u64> {
+/// The listener whose traffic a pod would receive through a host port.
+fn shadowed_listener(pod: &Value, is_server: bool) -> Option<&'static Listener> {
+    listeners::ALL.iter().find(|listener| {
+        let is_here = match listener.scope {
+            Scope::Nodes => true,
+            Scope::Servers => is_server,
+            Scope::Host => false,
+        };
+        is_here && taken_by_pod(pod, listener.protocol).contains(&u64::from(listener.port))
+    })
+}
+
+/// The ports of the node that are forwarded to a pod. A pod in the host network has none.
+fn taken_by_pod(pod: &Value, protocol: &str) -> Vec<u64> {
     if pod.at("/spec/hostNetwork") == Some(&Value::Bool(true)) {
         return Vec::new();
     }
     let containers =
         ["/spec/initContainers", "/spec/containers"].into_iter().flat_map(|list| items(pod.at(list)));
-    let ports = containers.flat_map(|container| items(container.get("ports"))).filter(|port| is_tcp(port));
+    let ports = containers.flat_map(|container| items(container.get("ports")));
+    let ports = ports
+        .filter(|port| if is_tcp(port) { protocol == "TCP" } else { text(port, "/protocol") == protocol });
     ports.filter_map(|port| port.get("hostPort")?.as_u64()).filter(|port| *port != 0).collect()
 }
 
@@ -169,8 +193,24 @@ mod tests {
         assert_eq!(taken_by_service(&service), ([v4, v6].into(), [6443].into()));
         let mut pod = json!({"spec": {"containers": [{"ports": [
             {"containerPort": 80, "hostPort": 10250}, {"containerPort": 81}, {"hostPort": 53, "protocol": "UDP"}]}]}});
-        assert_eq!(taken_by_pod(&pod), [10250]);
+        assert_eq!(taken_by_pod(&pod, "TCP"), [10250]);
         pod["spec"]["hostNetwork"] = json!(true);
-        assert!(taken_by_pod(&pod).is_empty());
+        assert!(taken_by_pod(&pod, "TCP").is_empty());
+    }
+
+    #[test]
+    fn a_host_port_cannot_shadow_a_listener_of_its_machine() {
+        for (protocol, port, on_agent_and_server) in [
+            ("UDP", 4789, [true, true]),
+            ("UDP", 51_822, [true, true]),
+            ("TCP", 51_822, [false, false]),
+            ("TCP", 2380, [false, true]),
+            ("TCP", 22, [false, false]),
+        ] {
+            let pod =
+                json!({"spec": {"containers": [{"ports": [{"hostPort": port, "protocol": protocol}]}]}});
+            let refused = [false, true].map(|is_server| shadowed_listener(&pod, is_server).is_some());
+            assert_eq!(refused, on_agent_and_server, "{protocol}/{port}");
+        }
     }
 }

@@ -12,7 +12,7 @@ use crate::{Apis, Caller, Registry, tree::set};
 
 const NAME: &str = "kubernetes";
 const NAMESPACE: &str = "default";
-const DEFAULT_PORT: u16 = 6443;
+const DEFAULT_PORT: u16 = api::listeners::API_SERVER.port;
 
 /// Makes `endpoints` the addresses behind the service `default/kubernetes`: those of the live servers. All of
 /// one address family; the port of the first is the port of all.

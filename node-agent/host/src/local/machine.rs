@@ -21,11 +21,11 @@ use super::{
 };
 
 /// Port of the API when it is free, as everywhere.
-const API_PORT: u16 = 6443;
+const API_PORT: u16 = api::listeners::API_SERVER.port;
 /// The usual port of the web console.
-const CONSOLE_PORT: u16 = 7443;
+const CONSOLE_PORT: u16 = api::listeners::CONSOLE.port;
 /// Port of the first agent when it is free, as everywhere.
-const AGENT_PORT: u16 = 10250;
+const AGENT_PORT: u16 = api::listeners::AGENT.port;
 
 /// Whether we may make namespaces and containers.
 pub fn is_root() -> bool {

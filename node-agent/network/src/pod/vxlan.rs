@@ -23,7 +23,7 @@ use super::peers::Route;
 use crate::Family;
 
 /// The UDP port that IANA has assigned to VXLAN.
-pub const PORT: u16 = 4789;
+pub const PORT: u16 = api::listeners::VXLAN.port;
 /// Our network identifier, "KT" in ASCII. Other users of the port have others.
 pub const VNI: u32 = 0x4b54;
 /// The MTU of Ethernet, for paths that the kernel does not know yet.

@@ -23,7 +23,7 @@ use super::{links, thread};
 use crate::{Family, limits};
 
 /// The UDP port. 51820 and 51821 are left to a VPN that the machine may have.
-pub const PORT: u16 = 51822;
+pub const PORT: u16 = api::listeners::WIREGUARD.port;
 /// Name of the device, see [`device_name`].
 pub const DEVICE: &str = "kontiki-wg";
 /// Bytes that WireGuard adds to a packet over IPv6. Over IPv4 they are 20 fewer.

@@ -23,9 +23,9 @@ use crate::{
 };
 
 /// Where load balancers ask.
-const HEALTH_PORT: u16 = 10256;
+const HEALTH_PORT: u16 = api::listeners::PROXY_HEALTH.port;
 /// Where programs of the node ask.
-const STATUS_PORT: u16 = 10249;
+const STATUS_PORT: u16 = api::listeners::PROXY_STATUS.port;
 /// The cluster autoscaler's taint on a node that it drains.
 const TO_BE_DELETED: &str = "ToBeDeletedByClusterAutoscaler";
 

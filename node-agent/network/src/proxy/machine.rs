@@ -9,7 +9,7 @@ use std::{
 
 use super::plan::{Front, Protocol};
 
-/// From here on the kernel chooses ports for clients. A UDP socket there is most likely no server.
+/// From here on the kernel chooses ports for clients. VPNs such as WireGuard also listen in this range.
 const EPHEMERAL_PORT_MIN: u16 = 32_768;
 /// The state of a listening socket of TCP, as `/proc/net` writes it.
 const LISTEN: &str = "0A";
@@ -36,10 +36,16 @@ impl Machine {
         for [tcp, udp] in [["tcp", "udp"], ["tcp6", "udp6"]] {
             // Listening sockets come first, and the connections after them can be very many.
             sockets.extend(lines(tcp).map_while(|line| socket(&line, Protocol::Tcp, LISTEN)));
-            let bound = lines(udp).filter_map(|line| socket(&line, Protocol::Udp, UNCONNECTED));
-            sockets.extend(bound.filter(|(.., port)| *port < EPHEMERAL_PORT_MIN));
+            sockets.extend(lines(udp).filter_map(|line| socket(&line, Protocol::Udp, UNCONNECTED)));
         }
         Self { addresses: crate::conntrack::own_addresses().unwrap_or_default(), sockets }
+    }
+
+    /// Removes and returns the UDP sockets on ephemeral ports, most of which belong to short-lived clients.
+    pub fn take_ephemeral(&mut self) -> BTreeSet<Front> {
+        self.sockets
+            .extract_if(.., |(_, protocol, port)| *protocol == Protocol::Udp && *port >= EPHEMERAL_PORT_MIN)
+            .collect()
     }
 
     /// Whether a program answers there.

@@ -85,6 +85,8 @@ pub struct Options {
     pub service_cidr: IpNet,
     /// Range of all pods, in the same family; other sources are masqueraded when they reach a pod through a service.
     pub cluster_cidr: IpNet,
+    /// Whether ports 80 and 443 of the nodes are reserved for the built-in ingress proxy.
+    pub has_ingress: bool,
 }
 
 impl Options {

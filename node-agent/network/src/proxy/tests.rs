@@ -8,6 +8,7 @@ fn options() -> Options {
     Options {
         table: "kontiki-test".into(),
         node_name: "n1".into(),
+        has_ingress: true,
         service_cidr: "10.96.0.0/16".parse().unwrap(),
         cluster_cidr: "10.244.0.0/16".parse().unwrap(),
     }
@@ -368,7 +369,11 @@ fn source_ranges_of_one_family_do_not_open_the_other() {
 
 /// A planner on the node 192.0.2.1, where a program listens on port 9100, beside the node 192.0.2.2.
 fn on_a_node(claims: Option<&str>) -> Planner {
-    let mut planner = Planner::new(options());
+    on_a_node_with(options(), claims)
+}
+
+fn on_a_node_with(options: Options, claims: Option<&str>) -> Planner {
+    let mut planner = Planner::new(options);
     let addresses =
         ["192.0.2.1", "192.0.2.2"].map(|address| json!({"type": "InternalIP", "address": address}));
     planner
@@ -423,6 +428,35 @@ fn the_ports_of_a_node_are_never_taken_whatever_status_and_table_say() {
     let mut planner = on_a_node(Some("TCP/80 edge/Service/web"));
     expose(&mut planner, "edge", 1, 80, &["192.0.2.1"], json!({}));
     assert_eq!(answers(&planner, "192.0.2.1", 80), Some(1));
+}
+
+#[test]
+fn port_80_is_served_without_the_built_in_ingress() {
+    let mut planner =
+        on_a_node_with(Options { has_ingress: false, ..options() }, Some("TCP/80 shop/Service/web"));
+    expose(&mut planner, "shop", 1, 80, &["192.0.2.1"], json!({}));
+    assert_eq!(answers(&planner, "192.0.2.1", 80), Some(1));
+}
+
+#[test]
+fn a_lasting_udp_socket_on_an_ephemeral_port_is_protected() {
+    let mut planner = on_a_node(None);
+    expose(
+        &mut planner,
+        "evil",
+        1,
+        0,
+        &["192.0.2.1"],
+        json!({"ports": [{"port": 51_820, "protocol": "UDP"}]}),
+    );
+    let machine = machine::Machine {
+        addresses: [[192, 0, 2, 1].into()].into(),
+        sockets: [([0, 0, 0, 0].into(), plan::Protocol::Udp, 51_820)].into(),
+    };
+    for refusals in [0, 1] {
+        planner.put_machine(machine.clone());
+        assert_eq!(planner.plan().1.len(), refusals);
+    }
 }
 
 #[tokio::test]

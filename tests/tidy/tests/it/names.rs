@@ -239,3 +239,23 @@ fn a_name_in_the_wrong_place_is_found() {
     assert!(faults(&source("store/tests/it/main.rs", "use rocksdb::DB;")).is_empty());
     assert_eq!(faults(&source("store/tests/it/main.rs", "env!(\"CARGO_MANIFEST_DIR\")")).len(), 1);
 }
+
+/// A port that is declared elsewhere is not reserved, so a Service could take its traffic.
+#[test]
+fn listeners_take_their_ports_from_the_api_crate() {
+    // Netlink attributes, a port inside a pod, and the port of a remote server.
+    const NO_LISTENERS: [&str; 3] =
+        ["network/src/conntrack.rs", "runtime/src/image/build.rs", "src/sys/nfs.rs"];
+    let mut faults = Vec::new();
+    for source in sources().expect("the sources are readable") {
+        if source.path.contains("tests") || NO_LISTENERS.iter().any(|path| source.path.ends_with(path)) {
+            continue;
+        }
+        for (number, line) in source.code() {
+            if line.split_once("PORT: u16 = ").is_some_and(|(_, value)| value.starts_with(char::is_numeric)) {
+                faults.push(format!("{}:{number}: {line}", source.path));
+            }
+        }
+    }
+    assert!(faults.is_empty(), "declare these in api::listeners:\n{}", faults.join("\n"));
+}

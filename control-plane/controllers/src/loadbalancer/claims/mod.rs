@@ -59,6 +59,7 @@ struct Controller {
     gateway_api: Followed,
     patterns: pattern::Cache,
     has_cloud: bool,
+    has_ingress: bool,
     /// The refusals of the last pass, each with the UID of its Service.
     reported: Mutex<BTreeSet<(String, String)>>,
 }
@@ -97,6 +98,7 @@ pub(crate) fn start(context: &Context, options: &Options) {
         gateway_api: Followed::new(context, &queue),
         patterns: pattern::Cache::default(),
         has_cloud: options.external_cloud_provider,
+        has_ingress: options.built_in_ingress,
         reported: Mutex::default(),
     };
     fn ring<K: client::Object>(informer: &Informer<K>, queue: &Queue<()>, concerns: fn(&Change<K>) -> bool) {
@@ -177,7 +179,8 @@ impl Controller {
         let has_pod = |claim: &str, namespace: &str| {
             self.pods.by_index(HOST_PORT, claim).iter().any(|pod| refs::namespace(&**pod) != namespace)
         };
-        let mut ports = Ports::new(known, &of_nodes, ingress_namespaces, &has_pod);
+        let mut ports =
+            Ports::new(known, &of_nodes, self.has_ingress.then_some(ingress_namespaces), &has_pod);
         let mut reported = self.reported.lock();
         let before = std::mem::take(&mut *reported);
         for service in services {

@@ -18,7 +18,8 @@ const EXTERNAL_IP: &str = "ExternalIP";
 pub(super) struct Ports<'a> {
     known: &'a Table,
     of_nodes: &'a BTreeSet<IpAddr>,
-    ingress_namespaces: &'a str,
+    /// The namespaces that may take the ports of the built-in ingress; `None` if that is disabled.
+    ingress_namespaces: Option<&'a str>,
     /// Whether a pod outside of a namespace has a claim's port as its host port.
     has_pod: &'a dyn Fn(&str, &str) -> bool,
     pub made: Table,
@@ -29,7 +30,7 @@ impl<'a> Ports<'a> {
     pub fn new(
         known: &'a Table,
         of_nodes: &'a BTreeSet<IpAddr>,
-        ingress_namespaces: &'a str,
+        ingress_namespaces: Option<&'a str>,
         has_pod: &'a dyn Fn(&str, &str) -> bool,
     ) -> Self {
         Self {
@@ -95,8 +96,10 @@ impl<'a> Ports<'a> {
         {
             return used(user);
         }
-        let is_trusted = || traffic_claims::entries(self.ingress_namespaces).any(|one| one == own.namespace);
-        if traffic_claims::is_ingress_port(protocol(port), number) && !is_trusted() {
+        let is_trusted = |list: &str| traffic_claims::entries(list).any(|one| one == own.namespace);
+        if traffic_claims::is_ingress_port(protocol(port), number)
+            && !self.ingress_namespaces.is_none_or(is_trusted)
+        {
             return used(&format!(
                 "Ingresses; an administrator can add an address pool, or give the port to this namespace by listing it under \
                  {INGRESS_NAMESPACES} in the ConfigMap {NAMESPACE}/{NAME}"
@@ -156,7 +159,7 @@ mod tests {
              TCP/5 ns/Service/web\n192.0.2.1 TCP/80 shop/Service/ext",
         );
         let nodes = BTreeSet::from([IpAddr::from([10, 0, 0, 1]), IpAddr::from([10, 0, 0, 2])]);
-        let mut ports = Ports::new(&known, &nodes, "edge, traefik", &|claim, _| claim == "TCP/4");
+        let mut ports = Ports::new(&known, &nodes, Some("edge, traefik"), &|claim, _| claim == "TCP/4");
         let is_external = !spec["externalIPs"].is_null();
         let service = json!({"metadata": {"namespace": namespace, "name": "web"}, "spec": spec});
         let service: Service = serde_json::from_value(service).unwrap();
@@ -197,5 +200,25 @@ mod tests {
             (why.as_str(), held.as_str()),
             ("another Service has port 80 of 192.0.2.1", "192.0.2.2 TCP/80")
         );
+    }
+
+    #[test]
+    fn every_declared_listener_is_reserved_and_is_no_node_port() {
+        for listener in api::listeners::ALL {
+            assert!(!traffic_claims::NODE_PORTS.contains(&i32::from(listener.port)));
+            for addresses in [Value::Null, json!(["10.0.0.1"])] {
+                let port = json!({"port": listener.port, "protocol": listener.protocol});
+                let (why, held) = claim("ns", json!({"ports": [port], "externalIPs": addresses}));
+                assert!(why.ends_with(listener.purpose) && held.is_empty(), "{listener:?}: {why}; {held}");
+            }
+        }
+    }
+
+    #[test]
+    fn ports_80_and_443_are_free_without_the_built_in_ingress() {
+        let (known, nodes) = (Table::new(), BTreeSet::new());
+        let service = json!({"metadata": {}, "spec": {"ports": [{"port": 80}, {"port": 443}]}});
+        let mut ports = Ports::new(&known, &nodes, None, &|_, _| false);
+        assert_eq!(ports.claim_nodes(&serde_json::from_value(service).unwrap()), Ok(()));
     }
 }

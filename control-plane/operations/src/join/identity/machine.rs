@@ -24,7 +24,7 @@ use crate::{
 
 pub(super) const FILE: &str = "machine.json";
 /// The default ports of a server and of an agent, which firewalls between the machines leave open.
-const PORTS: [u16; 2] = [SERVER_PORT, 10250];
+const PORTS: [u16; 2] = [SERVER_PORT, api::listeners::AGENT.port];
 /// Longest wait for a connection to each of them.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// An agent that runs renews its Lease twice in this time.

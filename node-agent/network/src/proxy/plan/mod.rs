@@ -167,6 +167,8 @@ pub struct Planner {
     /// The addresses of all nodes.
     nodes: BTreeSet<IpAddr>,
     machine: Machine,
+    /// The UDP sockets on ephemeral ports at the previous reading of the machine.
+    ephemeral_sockets: Option<BTreeSet<Front>>,
     reachability: Reachability,
     claims: Option<Claims>,
     /// Services that are left out, with what nft said.
@@ -187,6 +189,7 @@ impl Planner {
             by_service: BTreeMap::new(),
             nodes: BTreeSet::new(),
             machine: Machine::default(),
+            ephemeral_sockets: None,
             reachability: Reachability::default(),
             claims: None,
             refused: Faults::new(),
@@ -215,7 +218,15 @@ impl Planner {
     }
 
     /// The machine was looked at again. True if it has changed.
-    pub fn put_machine(&mut self, machine: Machine) -> bool {
+    pub fn put_machine(&mut self, mut machine: Machine) -> bool {
+        // Short-lived client sockets must neither displace a Service nor cause a new plan.
+        let ephemeral = machine.take_ephemeral();
+        let ports = self.services.values().flat_map(|fronts| &fronts.ports);
+        let wanted: BTreeSet<u16> =
+            ports.filter(|port| port.protocol == Protocol::Udp).map(|port| port.port).collect();
+        let lasting = ephemeral.intersection(self.ephemeral_sockets.as_ref().unwrap_or(&ephemeral));
+        machine.sockets.extend(lasting.filter(|(.., port)| wanted.contains(port)).copied());
+        self.ephemeral_sockets = Some(ephemeral);
         replace(&mut self.machine, machine)
     }
 

@@ -101,7 +101,7 @@ impl<'a> Ownership<'a> {
             {
                 return refused(&format!("the nodes use it for {user}"));
             }
-            if traffic_claims::is_ingress_port(protocol, number) {
+            if options.has_ingress && traffic_claims::is_ingress_port(protocol, number) {
                 if !claims
                     .as_ref()
                     .is_some_and(|claims| claims.ingress_namespaces.contains(&service.namespace))
