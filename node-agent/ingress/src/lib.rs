@@ -17,6 +17,7 @@
 //! Bounds: [`limits`]. Bodies are passed on as they come; only a small one is held, if its route asks for retries.
 
 mod budget;
+mod capacity;
 mod channel;
 mod followed;
 mod guards;

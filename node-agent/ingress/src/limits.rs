@@ -4,11 +4,41 @@ use std::time::Duration;
 
 /// What a connection may hold before a request is whole: a head with the buffers of TLS, or a ClientHello and its copy.
 /// Connections get half of the proxy's memory; further ones are closed.
-pub const CONNECTION_BYTES: u64 = 128 * 1024;
+pub const CONNECTION_BYTES: usize = 128 * 1024;
 
-/// What a request in flight counts besides its head: its task and its connection to a pod. Requests get a quarter of the
-/// proxy's memory; further ones are answered with 503.
+/// What a request in flight counts besides its head: its task and its connection to a pod.
 pub const REQUEST_BYTES: usize = 32 * 1024;
+
+/// What a large request body counts: the write buffer towards the pod and the frame that waits for it.
+pub const UPLOAD_BYTES: usize = 2 * HEAD_BYTES_MAX as usize;
+
+/// Unread request bodies of one HTTP/2 connection: four times nginx's window, or 5 MB/s at a round trip of 50 ms.
+pub const HTTP2_WINDOW_BYTES: u32 = 256 * 1024;
+
+/// Unsent bytes of an HTTP/2 stream above which no further frame is queued.
+pub const HTTP2_SEND_BUFFER_BYTES: usize = 32 * 1024;
+
+/// The kernel's receive buffer for a connection to a pod. With cgroup v2 it counts towards the proxy's memory limit, and autotuning
+/// would grow it to megabytes. This allows about 200 MB/s at a round trip of 1 ms.
+pub const POD_RECEIVE_BUFFER_BYTES: usize = 256 * 1024;
+
+/// Unsent bytes that the kernel queues for one connection. Bytes in flight are not limited, so distant clients keep their throughput.
+pub const UNSENT_BYTES_MAX: i32 = 32 * 1024;
+
+/// Frames of a response that the proxy holds while the client does not read: two on each side.
+pub const BUFFERED_FRAMES: usize = 4;
+
+/// Response frames up to this size are covered by [`REQUEST_BYTES`].
+pub const SMALL_FRAME_BYTES: usize = 2 * 1024;
+
+/// A client may hold this multiple of what is still free, so it leaves a sixteenth of what it finds.
+pub const CLIENT_SHARE_FACTOR: usize = 15;
+
+/// One part in this many of each budget is kept for clients that hold little.
+pub const CLIENT_FLOOR_DIVISOR: usize = 16;
+
+/// The number of clients among which that part is divided. With 1 GiB, each gets eight connections: enough for a browser.
+pub const CLIENTS_GUARANTEED: usize = 32;
 
 /// What a header counts besides its name and value: its entry in the map.
 pub const HEADER_ENTRY_BYTES: usize = 128;

@@ -2,19 +2,16 @@
 
 use std::{
     pin::Pin,
-    task::{Context, Poll},
+    task::{Context, Poll, ready},
 };
 
 use bytes::Bytes;
 use http::{HeaderValue, Response, StatusCode, header};
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::{Either, Full};
-use tokio::{
-    sync::OwnedSemaphorePermit,
-    time::{Instant, Sleep},
-};
+use tokio::time::{Instant, Sleep};
 
-use crate::{guards::Permit, upstream::Answer};
+use crate::{capacity::RequestPermit, guards::Permit, upstream::Answer};
 
 /// An answer for a client.
 pub type Reply = Response<ReplyBody>;
@@ -27,7 +24,7 @@ pub struct ReplyBody {
     /// The request counts as open until this is dropped.
     pub permit: Option<Permit>,
     /// Its share of the proxy's memory.
-    pub place: Option<OwnedSemaphorePermit>,
+    pub place: Option<RequestPermit>,
 }
 
 impl ReplyBody {
@@ -76,7 +73,18 @@ impl Body for ReplyBody {
         if self.deadline.as_mut().is_some_and(|deadline| deadline.as_mut().poll(context).is_ready()) {
             return Poll::Ready(Some(Err("the answer took longer than its route allows".into())));
         }
-        Pin::new(&mut self.content).poll_frame(context)
+        let mut frame = ready!(Pin::new(&mut self.content).poll_frame(context));
+        let remaining = self.content.size_hint().upper();
+        if let Some(Ok(frame)) = &mut frame
+            && let (Some(data), Some(place)) = (frame.data_mut(), &mut self.place)
+        {
+            // Waiting for room would keep the buffers that could not be charged.
+            let Some(charged) = place.charge(std::mem::take(data), remaining) else {
+                return Poll::Ready(Some(Err("the client has used up its share of the memory".into())));
+            };
+            *data = charged;
+        }
+        Poll::Ready(frame)
     }
 
     fn is_end_stream(&self) -> bool {

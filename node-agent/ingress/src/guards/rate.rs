@@ -5,12 +5,9 @@
 //! A rate is kept by the generic cell rate algorithm: the time at which the next request is due moves on with each request,
 //! and a client may be ahead of it by its burst.
 
-use std::{
-    collections::HashMap,
-    net::{IpAddr, Ipv6Addr},
-    sync::Arc,
-};
+use std::{collections::HashMap, net::IpAddr, sync::Arc};
 
+use fair_share::subscriber;
 use parking_lot::Mutex;
 use routes::{Owner, access::ClientLimits};
 use tokio::time::Instant;
@@ -82,14 +79,6 @@ impl RateLimiter {
     /// Forgets the clients that are as good as new.
     pub fn sweep(&self, now: Instant) {
         self.0.lock().retain(|_, used| used.open > 0 || used.due.iter().any(|due| *due > now));
-    }
-}
-
-/// Who has one address of IPv6 usually has the whole /64.
-fn subscriber(client: IpAddr) -> IpAddr {
-    match client {
-        IpAddr::V4(_) => client,
-        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
     }
 }
 

@@ -20,12 +20,12 @@ use routes::port::{Listener, Mode, Transport};
 use tokio::{
     io::AsyncWriteExt,
     net::{TcpListener, TcpStream},
-    sync::OwnedSemaphorePermit,
     time::{Instant, timeout, timeout_at},
 };
 
 use super::{Socket, handshake::Hello, proxy_protocol};
 use crate::{
+    capacity::{self, ConnectionPermit},
     limits,
     proxy::{Client, Session},
     upstream::Dialer,
@@ -50,7 +50,7 @@ impl Socket {
         loop {
             match listener.accept().await {
                 Ok((stream, from)) => {
-                    let Some(place) = self.proxy.capacity.admit_connection() else {
+                    let Some(place) = self.proxy.capacity.admit_connection(from.ip()) else {
                         tracing::debug!(client = %from, "a connection was closed: there are too many");
                         continue;
                     };
@@ -73,14 +73,19 @@ impl Socket {
         &self,
         mut stream: TcpStream,
         mut from: IpAddr,
-        place: OwnedSemaphorePermit,
+        mut place: ConnectionPermit,
     ) -> Result<(), BoxError> {
         _ = stream.set_nodelay(true);
+        capacity::limit_unsent(&stream);
         // The kernel then notices clients that are gone without a word.
         _ = nix::sys::socket::setsockopt(&stream, nix::sys::socket::sockopt::KeepAlive, &true);
         if self.proxy.trusted.expects_proxy_protocol(from) {
             from =
                 timeout(limits::HANDSHAKE_TIMEOUT, proxy_protocol::read(&mut stream)).await??.unwrap_or(from);
+            // Charges the client instead of the load balancer.
+            drop(place);
+            place =
+                self.proxy.capacity.admit_connection(from).ok_or("the client has too many connections")?;
         }
         let dialed = self.port.load().service_port.unwrap_or(self.address.port());
         let mut client = Client::new(from, dialed, place);
@@ -166,6 +171,9 @@ impl Socket {
         let mut http2 = builder.http2();
         http2
             .timer(TokioTimer::new())
+            .initial_connection_window_size(limits::HTTP2_WINDOW_BYTES)
+            .initial_stream_window_size(limits::HTTP2_WINDOW_BYTES)
+            .max_send_buf_size(limits::HTTP2_SEND_BUFFER_BYTES)
             .max_concurrent_streams(limits::STREAMS_MAX)
             .max_header_list_size(limits::HEAD_BYTES_MAX)
             .keep_alive_interval(limits::PING_INTERVAL);

@@ -8,6 +8,7 @@ use std::{
     sync::Arc,
 };
 
+use fair_share::Permit;
 use nix::{
     libc::{in_addr, in_pktinfo, in6_addr, in6_pktinfo},
     sys::socket::{
@@ -24,7 +25,7 @@ use tokio::{
 };
 
 use super::Socket;
-use crate::limits;
+use crate::{capacity, limits};
 
 /// A client, and the address of the node that it writes to. Answers have to come from that address.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -40,6 +41,7 @@ struct Session {
     /// Brings the answers back.
     task: AbortHandle,
     used: Instant,
+    _permit: Permit,
 }
 
 impl Drop for Session {
@@ -52,6 +54,7 @@ impl Socket {
     pub(super) async fn relay(&self) {
         let front = Arc::new(self.bind("UDP", bind).await);
         let (mut sessions, mut tasks) = (HashMap::<Flow, Session>::new(), JoinSet::new());
+        let budget = capacity::client_budget(limits::UDP_SESSIONS_MAX);
         let mut buffer = vec![0; limits::DATAGRAM_BYTES_MAX];
         let (mut sweep, mut port) = (tokio::time::interval(limits::UDP_IDLE_TIMEOUT), self.port.load_full());
         loop {
@@ -72,8 +75,12 @@ impl Socket {
                 port = self.port.load_full();
                 sessions.retain(|_, session| has_pod(&port, session.pod));
             }
-            if !sessions.contains_key(&flow) && sessions.len() < limits::UDP_SESSIONS_MAX {
-                sessions.extend(self.open(&port, &front, flow, &mut tasks).map(|session| (flow, session)));
+            if !sessions.contains_key(&flow)
+                && let Some(permit) = budget.try_acquire(&capacity::tenant(flow.client.ip()))
+            {
+                sessions.extend(
+                    self.open(&port, &front, flow, permit, &mut tasks).map(|session| (flow, session)),
+                );
             }
             if let Some(session) = sessions.get_mut(&flow) {
                 session.used = Instant::now();
@@ -88,6 +95,7 @@ impl Socket {
         port: &Port,
         front: &Arc<UdpSocket>,
         flow: Flow,
+        permit: Permit,
         tasks: &mut JoinSet<io::Result<()>>,
     ) -> Option<Session> {
         let rule = port.listeners.nearest("")?.table.for_connection("")?;
@@ -103,6 +111,7 @@ impl Socket {
             socket,
             task: tasks.spawn(bring_back(back, Arc::clone(front), flow)),
             used: Instant::now(),
+            _permit: permit,
         })
     }
 }

@@ -9,9 +9,9 @@ use routes::{
     tls::ClientValidation,
 };
 use rustls_pki_types::{CertificateDer, UnixTime};
-use tokio::sync::OwnedSemaphorePermit;
 
 use super::sender::Sender;
+use crate::capacity::ConnectionPermit;
 
 /// Where requests come from.
 pub struct Client {
@@ -20,7 +20,7 @@ pub struct Client {
     /// If it speaks TLS.
     tls: Option<Session>,
     /// Its place among the connections of the proxy.
-    _place: OwnedSemaphorePermit,
+    pub(super) permit: ConnectionPermit,
 }
 
 /// What a client said in its handshake.
@@ -59,8 +59,8 @@ impl Session {
 
 impl Client {
     /// Without TLS, so far.
-    pub fn new(address: IpAddr, port: u16, place: OwnedSemaphorePermit) -> Self {
-        Self { peer: Sender::new(address, port, false), tls: None, _place: place }
+    pub fn new(address: IpAddr, port: u16, permit: ConnectionPermit) -> Self {
+        Self { peer: Sender::new(address, port, false), tls: None, permit }
     }
 
     /// After its handshake.

@@ -1,6 +1,5 @@
 //! One request: finds its rule, passes the guards, asks a pod, passes the answer on.
 
-mod capacity;
 mod client;
 mod exchange;
 mod headers;
@@ -23,12 +22,13 @@ use routes::{
 };
 use tokio::{sync::Semaphore, time::Instant};
 
-use self::{capacity::Capacity, exchange::Exchange, target::Host};
 pub use self::{
     client::{Client, Session},
     sender::TrustedProxies,
 };
+use self::{exchange::Exchange, sender::Sender, target::Host};
 use crate::{
+    capacity::Capacity,
     guards::{Passwords, RateLimiter},
     limits,
     metrics::Counters,
@@ -86,14 +86,16 @@ impl Proxy {
 
     /// Answers a request as its port wants. Never fails: every failure is an answer.
     pub async fn answer(&self, port: &Port, client: &Arc<Client>, request: Request<Incoming>) -> Reply {
-        let Some(place) = self.capacity.admit_request(&request) else {
+        let forwarded = self.trusted.behind(&client.peer, request.headers());
+        let sender = forwarded.as_ref().unwrap_or(&client.peer);
+        let Some(place) = self.capacity.admit_request(&client.permit, sender.address, &request) else {
             // Without a body, which a client of HTTP/2 could leave unread to keep the stream.
             return self
                 .unmatched(StatusCode::SERVICE_UNAVAILABLE, Instant::now())
                 .map(|_| ReplyBody::text(""));
         };
         let is_grpc = headers::is_grpc(request.headers());
-        let mut reply = self.route(port, client, request).await;
+        let mut reply = self.route(port, client, sender, request).await;
         reply.body_mut().place = Some(place);
         // Some clients of gRPC read any body as messages, and then report a broken one instead of the status.
         if is_grpc {
@@ -102,7 +104,13 @@ impl Proxy {
         reply
     }
 
-    async fn route(&self, port: &Port, client: &Arc<Client>, request: Request<Incoming>) -> Reply {
+    async fn route(
+        &self,
+        port: &Port,
+        client: &Arc<Client>,
+        sender: &Sender,
+        request: Request<Incoming>,
+    ) -> Reply {
         let began = Instant::now();
         let (mut head, body) = request.into_parts();
         let unmerged = path::unmerged(head.uri.path());
@@ -112,8 +120,6 @@ impl Proxy {
         let upgrade = headers::upgrade_of(&head.headers);
         // Believing this harms nobody but the client that says it: it only spares a redirect.
         let claims_tls = head.headers.get("x-forwarded-proto").is_some_and(|by| by == "https");
-        let forwarded = self.trusted.behind(&client.peer, &head.headers);
-        let sender = forwarded.as_ref().unwrap_or(&client.peer);
         headers::forward(&mut head.headers, sender, &host.authority);
         let (listener, rule) = match find(port, client, &host, &head) {
             Ok(found) => found,

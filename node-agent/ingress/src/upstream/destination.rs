@@ -72,6 +72,11 @@ impl Destinations {
         }
         let family = if to.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
         let socket = socket(family, kind, SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC, None)?;
+        if kind == SockType::Stream {
+            // The kernel doubles this value.
+            setsockopt(&socket, sockopt::RcvBuf, &(limits::POD_RECEIVE_BUFFER_BYTES / 2))?;
+            crate::capacity::limit_unsent(&socket);
+        }
         // A policy that admits the proxy means the routes of its own namespace, not those of whoever names its pods.
         if origin == Origin::Pods {
             setsockopt(&socket, sockopt::Priority, &i32::from(IDENTITY_PRIORITY))?;

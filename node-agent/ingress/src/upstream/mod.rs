@@ -201,7 +201,9 @@ fn move_host_to_uri(request: &mut Request<RequestBody>, is_secure: bool) {
 
 async fn connect(to: SocketAddr, by: Dialer<'_>) -> Result<http1::SendRequest<RequestBody>, Error> {
     let stream = TokioIo::new(by.dial(to, Some(b"http/1.1")).await?);
-    let (sender, connection) = http1::handshake(stream).await.map_err(Error::Broken)?;
+    let mut builder = http1::Builder::new();
+    builder.max_buf_size(limits::HEAD_BYTES_MAX as usize);
+    let (sender, connection) = builder.handshake(stream).await.map_err(Error::Broken)?;
     tokio::spawn(async move {
         if let Err(why) = connection.with_upgrades().await {
             tracing::debug!(%to, %why, "a connection to a pod broke");
@@ -215,6 +217,7 @@ async fn connect_shared(to: SocketAddr, by: Dialer<'_>) -> Result<http2::SendReq
     let mut builder = http2::Builder::new(TokioExecutor::new());
     let (sender, connection) = builder
         .timer(TokioTimer::new())
+        .max_send_buf_size(limits::HTTP2_SEND_BUFFER_BYTES)
         .max_header_list_size(limits::HEAD_BYTES_MAX)
         .handshake(stream)
         .await

@@ -1,0 +1,184 @@
+//! Divides the proxy's connections and memory among its clients, over all ports.
+
+use std::{
+    net::IpAddr,
+    os::fd::{AsFd, AsRawFd},
+    sync::{Arc, OnceLock},
+};
+
+use bytes::Bytes;
+use fair_share::{Budget, Limits, Permit, Share, Tenant, subscriber};
+use http::{Request, Version};
+use http_body::Body;
+use nix::libc;
+
+use crate::limits;
+
+/// The budgets of a proxy.
+pub struct Capacity {
+    connections: Budget,
+    bytes: Budget,
+}
+
+/// What an open connection is charged.
+pub struct ConnectionPermit {
+    client: Tenant,
+    _permits: [Permit; 2],
+    /// The HTTP/2 receive window, which is charged with the first large upload.
+    window: OnceLock<Permit>,
+}
+
+/// What a request and its response are charged.
+pub struct RequestPermit {
+    bytes: Arc<Permit>,
+    /// The largest frame of the response that the permit covers.
+    frame_bytes: usize,
+}
+
+/// Response data that keeps its request charged. HTTP/2 may buffer it long after the body has ended.
+struct ChargedData {
+    data: Bytes,
+    _permit: Arc<Permit>,
+}
+
+/// A budget of which one address may take most, because it may be a load balancer or a NAT gateway.
+pub fn client_budget(capacity: usize) -> Budget {
+    let floor = capacity / limits::CLIENT_FLOOR_DIVISOR;
+    let guaranteed = floor.div_ceil(limits::CLIENTS_GUARANTEED);
+    let share = Share::Fair { factor: limits::CLIENT_SHARE_FACTOR, floor, guaranteed };
+    Budget::new(Limits { capacity, share, reserve: 0 })
+}
+
+/// The tenant that a client is counted as.
+pub fn tenant(client: IpAddr) -> Tenant {
+    Tenant::Address(subscriber(client))
+}
+
+/// Keeps the kernel from queueing megabytes for a TCP peer that does not read. Best effort: the connection also works without it.
+#[expect(unsafe_code, reason = "neither nix nor rustix has TCP_NOTSENT_LOWAT")]
+pub fn limit_unsent(socket: &impl AsFd) {
+    let (fd, bytes) = (socket.as_fd().as_raw_fd(), limits::UNSENT_BYTES_MAX);
+    let length = size_of_val(&bytes) as libc::socklen_t;
+    // SAFETY: the descriptor is borrowed, and the pointer and length describe `bytes`, which outlives the call.
+    unsafe {
+        libc::setsockopt(fd, libc::IPPROTO_TCP, libc::TCP_NOTSENT_LOWAT, (&raw const bytes).cast(), length)
+    };
+}
+
+impl Capacity {
+    /// Clients get two thirds of the memory, and the plan the rest. Connections alone get half, which leaves room for their requests.
+    pub fn new(memory_bytes: u64) -> Self {
+        let memory_bytes = usize::try_from(memory_bytes).unwrap_or(usize::MAX);
+        Self {
+            connections: client_budget(memory_bytes / 2 / limits::CONNECTION_BYTES),
+            bytes: client_budget(memory_bytes / 3 * 2),
+        }
+    }
+
+    /// Charges a connection, unless the client has reached its share.
+    pub fn admit_connection(&self, client: IpAddr) -> Option<ConnectionPermit> {
+        let client = tenant(client);
+        let connection = self.connections.try_acquire(&client)?;
+        let bytes = self.bytes.try_acquire_many(&client, limits::CONNECTION_BYTES)?;
+        Some(ConnectionPermit { client, _permits: [connection, bytes], window: OnceLock::new() })
+    }
+
+    /// Charges a request for its head and for the buffers that its body can fill.
+    pub fn admit_request<B: Body>(
+        &self,
+        connection: &ConnectionPermit,
+        client: IpAddr,
+        request: &Request<B>,
+    ) -> Option<RequestPermit> {
+        let length = request.body().size_hint().upper().and_then(|length| usize::try_from(length).ok());
+        let length = length.unwrap_or(usize::MAX);
+        if length > limits::UPLOAD_BYTES
+            && request.version() == Version::HTTP_2
+            && connection.window.get().is_none()
+        {
+            let window =
+                self.bytes.try_acquire_many(&connection.client, limits::HTTP2_WINDOW_BYTES as usize)?;
+            _ = connection.window.set(window);
+        }
+        let (uri, headers) = (request.uri(), request.headers().iter());
+        let headers =
+            headers.map(|(name, value)| name.as_str().len() + value.len() + limits::HEADER_ENTRY_BYTES);
+        let head = request.method().as_str().len()
+            + uri.authority().map_or(0, |authority| authority.as_str().len())
+            + uri.path_and_query().map_or(0, |path| path.as_str().len())
+            + headers.sum::<usize>();
+        // The head exists twice: parsed, and encoded for the pod.
+        let bytes = limits::REQUEST_BYTES + 2 * head + length.min(limits::UPLOAD_BYTES);
+        let bytes = Arc::new(self.bytes.try_acquire_many(&tenant(client), bytes)?);
+        Some(RequestPermit { bytes, frame_bytes: limits::SMALL_FRAME_BYTES })
+    }
+}
+
+impl RequestPermit {
+    /// Charges a frame of the response, unless the client has reached its share. Buffers grow with the largest frame, so a stream of
+    /// small events stays cheap. `remaining` is the length of the rest of the body, if known.
+    pub fn charge(&mut self, data: Bytes, remaining: Option<u64>) -> Option<Bytes> {
+        if data.len() > self.frame_bytes {
+            let mut bytes = (data.len() - self.frame_bytes) * limits::BUFFERED_FRAMES;
+            if self.frame_bytes == limits::SMALL_FRAME_BYTES {
+                bytes += remaining.unwrap_or(u64::MAX).min(limits::POD_RECEIVE_BUFFER_BYTES as u64) as usize;
+            }
+            if !self.bytes.try_grow(bytes) {
+                return None;
+            }
+            self.frame_bytes = data.len();
+        }
+        Some(Bytes::from_owner(ChargedData { data, _permit: Arc::clone(&self.bytes) }))
+    }
+}
+
+impl AsRef<[u8]> for ChargedData {
+    fn as_ref(&self) -> &[u8] {
+        &self.data
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::iter::from_fn;
+
+    use http_body_util::Full;
+
+    use super::*;
+
+    const MEMORY: usize = 1 << 30;
+
+    fn address(last: u8) -> IpAddr {
+        [192, 0, 2, last].into()
+    }
+
+    #[test]
+    fn one_address_gets_most_connections_but_never_all() {
+        let capacity = Capacity::new(MEMORY as u64);
+        let open = |last: u8| Vec::from_iter(from_fn(|| capacity.admit_connection(address(last))));
+        let held = Vec::from_iter((0..20).map(open));
+        assert_eq!([0, 1, 19].map(|at: usize| held[at].len()), [3600, 225, 8]);
+        drop(held);
+        assert_eq!(open(0).len(), 3600);
+    }
+
+    #[test]
+    fn large_heads_and_stalled_bodies_fit_into_memory_and_leave_room_for_others() {
+        for (head, upload, download) in [(60_000, 0, 0), (0, limits::UPLOAD_BYTES, 0), (0, 0, 65_536)] {
+            let capacity = Capacity::new(MEMORY as u64);
+            let body = Full::new(Bytes::from(vec![0; upload]));
+            let request = Request::builder().header("a", "x".repeat(head)).body(body).unwrap();
+            let frame = Bytes::from(vec![0; download]);
+            let stall = |last: u8| {
+                let connection = capacity.admit_connection(address(last)).unwrap();
+                let unsent = || {
+                    capacity.admit_request(&connection, address(last), &request)?.charge(frame.clone(), None)
+                };
+                Vec::from_iter(from_fn(unsent).take(100_000))
+            };
+            let held = stall(1);
+            assert!(held.len() * (2 * head + upload + download * limits::BUFFERED_FRAMES) < MEMORY / 3 * 2);
+            assert!(held.len() > 1000 && stall(2).len() > 50);
+        }
+    }
+}
