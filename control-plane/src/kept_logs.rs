@@ -93,8 +93,8 @@ impl node_agent::LogArchive for KeptLogs {
         }
     }
 
-    fn shrink(&self) -> bool {
-        self.archive.shrink()
+    fn shrink(&self, largest_pod_bytes: u64) -> bool {
+        self.archive.shrink(largest_pod_bytes)
     }
 
     fn search(&self, search: Search) -> BoxFuture<'static, io::Result<Found>> {

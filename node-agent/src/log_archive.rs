@@ -21,8 +21,9 @@ pub trait LogArchive: Send + Sync {
     /// Files of this directory are about to be removed.
     fn keep(&self, dir: &Path);
 
-    /// The disk is short of space: drops some logs. False if there are none to drop.
-    fn shrink(&self) -> bool;
+    /// The disk is short of space: drops some logs of the namespaces that retain more than the largest evictable pod uses.
+    /// Returns false if there are none to drop.
+    fn shrink(&self, largest_pod_bytes: u64) -> bool;
 
     /// One page of the lines that match.
     fn search(&self, search: Search) -> BoxFuture<'static, io::Result<Found>>;
@@ -45,8 +46,8 @@ pub(crate) async fn keep(shared: &Shared, dir: &Path) {
 }
 
 /// Whether the archive has dropped something.
-pub(crate) async fn shrink(shared: &Shared) -> bool {
-    call(shared, |archive| archive.shrink()).await == Some(true)
+pub(crate) async fn shrink(shared: &Shared, largest_pod_bytes: u64) -> bool {
+    call(shared, move |archive| archive.shrink(largest_pod_bytes)).await == Some(true)
 }
 
 /// No pod waits long for the archive, and none fails because of it.

@@ -40,6 +40,8 @@ pub struct Archive {
     budget: Budget,
     pods: Mutex<BTreeMap<String, Pod>>,
     removed_bytes: AtomicU64,
+    /// Consecutive upkeeps that found the disk full.
+    full_upkeeps: AtomicU64,
     /// Bytes that were removed before a receiver had them, by protocol.
     lost_bytes: [AtomicU64; 2],
     /// Whether a file could not be linked because the two directories are on different mounts.
@@ -89,6 +91,7 @@ impl Archive {
             budget,
             pods: Mutex::new(pods),
             removed_bytes: AtomicU64::new(0),
+            full_upkeeps: AtomicU64::new(0),
             lost_bytes: Default::default(),
             is_across_mounts: AtomicBool::new(false),
             searches: fair_share::Budget::fair(limits::SEARCHES_MAX),
@@ -159,10 +162,15 @@ impl Archive {
         });
     }
 
-    /// Removes half of what is kept, for a disk that is short of space. False if there is nothing to remove. Blocks.
-    pub fn shrink(&self) -> bool {
+    /// Removes up to half of the retained logs, for a disk that is short of space. Returns false if nothing may be removed. Blocks.
+    ///
+    /// Logs that did not cause the shortage stay (invariant L5). `largest_pod_bytes` is the most that evicting one pod would free.
+    pub fn shrink(&self, largest_pod_bytes: u64) -> bool {
         self.keep_all("");
-        let removed = self.trim(|total| total / 2, Timestamp::MIN);
+        let disk_bytes =
+            rustix::fs::statvfs(&self.root).map_or(0, |disk| disk.f_blocks.saturating_mul(disk.f_frsize));
+        let protected = (disk_bytes / 100 * limits::PROTECTED_DISK_PERCENT).min(self.budget.bytes / 2);
+        let removed = self.trim(|total| protected.max(total / 2), Some(largest_pod_bytes), Timestamp::MIN);
         if removed > 0 {
             warn!(files = removed, "kept logs were removed because the disk is short of space");
         }
@@ -261,7 +269,7 @@ impl Archive {
         self.keep_all("");
         self.save_positions();
         // The sizes are guesses until the files are compressed. This only bounds the work when pods write faster than that.
-        self.trim(|_| self.budget.bytes.saturating_mul(2), oldest);
+        self.trim(|_| self.budget.bytes.saturating_mul(2), None, oldest);
         let mut ended: Vec<(String, Name)> = Vec::new();
         for (pod, known) in self.pods.lock().iter() {
             let segments = known.segments.iter().filter(|(_, segment)| segment.state == State::Ended);
@@ -272,14 +280,18 @@ impl Archive {
                 Ok(()) => {}
                 Err(_) if stop.is_cancelled() => return,
                 Err(error) if error.kind() == io::ErrorKind::StorageFull => {
-                    self.shrink();
+                    // Eviction gets time to remove the culprit first. It does not watch a disk that holds only logs.
+                    if self.full_upkeeps.fetch_add(1, Relaxed) >= limits::FULL_UPKEEPS_MAX {
+                        self.shrink(0);
+                    }
                     return;
                 }
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => warn!(pod, %name, %error, "a kept log cannot be compressed"),
             }
         }
-        self.trim(|_| self.budget.bytes, oldest);
+        self.full_upkeeps.store(0, Relaxed);
+        self.trim(|_| self.budget.bytes, None, oldest);
     }
 
     /// The link goes only when the compressed file is on disk under its name (invariant L2).
@@ -303,13 +315,20 @@ impl Archive {
     }
 
     /// Removes files down to a size, which may depend on the present one, and pods that have none left. Answers how many files went.
-    fn trim(&self, bytes_max: impl FnOnce(u64) -> u64, oldest: Timestamp) -> usize {
+    /// Under disk pressure, `pressure_floor` is what each namespace may keep, and uncompressed files count in full.
+    fn trim(
+        &self,
+        bytes_max: impl FnOnce(u64) -> u64,
+        pressure_floor: Option<u64>,
+        oldest: Timestamp,
+    ) -> usize {
         let mut pods = self.pods.lock();
         let (mut keys, mut candidates) = (Vec::new(), Vec::new());
         for (pod, known) in pods.iter() {
             for (name, segment) in &known.segments {
                 let bytes = match segment.state {
                     State::Linked { .. } => continue,
+                    State::Ended if pressure_floor.is_some() => segment.bytes,
                     State::Ended => segment.bytes / limits::COMPRESSION_EXPECTED,
                     State::Compressed { disk_bytes } => disk_bytes,
                 };
@@ -320,7 +339,7 @@ impl Archive {
             }
         }
         let bytes_max = bytes_max(candidates.iter().map(|candidate| candidate.bytes).sum());
-        let excess = budget::excess(&candidates, bytes_max, oldest).into_iter();
+        let excess = budget::excess(&candidates, bytes_max, pressure_floor.unwrap_or(0), oldest).into_iter();
         let excess: Vec<(String, Name)> = excess.map(|at| (keys[at].0.clone(), keys[at].1.clone())).collect();
         let mut files = Vec::new();
         for (pod, name) in excess {

@@ -23,8 +23,14 @@ pub(crate) struct Candidate<'a> {
     pub bytes: u64,
 }
 
-/// The indexes of the files that go, so that none ends before `oldest` and the rest fit into `bytes_max`.
-pub(crate) fn excess(files: &[Candidate<'_>], bytes_max: u64, oldest: Timestamp) -> Vec<usize> {
+/// The indexes of the files that go, so that none ends before `oldest` and the rest fit into `bytes_max`. A namespace with
+/// at most `floor_bytes` loses files only to age.
+pub(crate) fn excess(
+    files: &[Candidate<'_>],
+    bytes_max: u64,
+    floor_bytes: u64,
+    oldest: Timestamp,
+) -> Vec<usize> {
     let (mut gone, mut kept): (Vec<usize>, Vec<usize>) =
         (0..files.len()).partition(|at| files[*at].last < oldest);
     kept.sort_by_key(|at| std::cmp::Reverse(files[*at].last));
@@ -38,6 +44,7 @@ pub(crate) fn excess(files: &[Candidate<'_>], bytes_max: u64, oldest: Timestamp)
     let mut largest: BinaryHeap<(u64, Vec<usize>)> = namespaces.into_values().collect();
     while total > bytes_max
         && let Some((bytes, mut newest_first)) = largest.pop()
+        && bytes > floor_bytes
     {
         if let Some(at) = newest_first.pop() {
             total -= files[at].bytes;
@@ -57,10 +64,11 @@ mod tests {
         let at = |second| Timestamp::from_second(second).unwrap();
         let files = [("quiet", 1, 10), ("noisy", 4, 40), ("noisy", 3, 40), ("noisy", 5, 5), ("quiet", 2, 10)]
             .map(|(namespace, last, bytes)| Candidate { namespace, last: at(last), bytes });
-        assert!(excess(&files, 105, at(0)).is_empty());
-        assert_eq!(excess(&files, 105, at(2)), [0]);
-        assert_eq!(excess(&files, 104, at(0)), [2]);
-        assert_eq!(excess(&files, 20, at(0)), [2, 1, 0]);
-        assert_eq!(excess(&files, 0, at(0)).len(), 5);
+        assert!(excess(&files, 105, 0, at(0)).is_empty());
+        assert_eq!(excess(&files, 105, 0, at(2)), [0]);
+        assert_eq!(excess(&files, 104, 0, at(0)), [2]);
+        assert_eq!(excess(&files, 20, 0, at(0)), [2, 1, 0]);
+        assert_eq!(excess(&files, 0, 0, at(0)).len(), 5);
+        assert_eq!(excess(&files, 0, 20, at(0)), [2, 1]);
     }
 }

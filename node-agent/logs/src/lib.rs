@@ -25,6 +25,8 @@
 //! - **L2**: a log is at all times on disk as a link or as a complete compressed file. All state is rebuilt from the directory.
 //! - **L3**: a position moves only after the receiver has taken the lines before it, or has refused them while it took others.
 //! - **L4**: beyond the budget, the namespace that keeps most loses its oldest file.
+//! - **L5**: disk pressure takes nothing from a namespace that retains less than the largest pod uses, or from an archive that is small
+//!   beside its disk.
 //!
 //! # What is deliberately not done
 //!

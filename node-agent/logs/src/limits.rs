@@ -7,6 +7,10 @@ use jiff::SignedDuration;
 
 /// How often files are linked, compressed and removed, and positions are saved. As often as the agent rotates.
 pub const UPKEEP: Duration = Duration::from_secs(10);
+/// Consecutive upkeeps that may find the disk full before the archive frees space itself: time for a few evictions.
+pub const FULL_UPKEEPS_MAX: u64 = 6;
+/// The part of its disk that the archive keeps under disk pressure. It is small beside the eviction thresholds.
+pub const PROTECTED_DISK_PERCENT: u64 = 1;
 /// Files that are kept. Each counts as at least its share of the budget, which bounds inodes and the index in memory.
 pub const FILES_MAX: u64 = 10_000;
 /// What the directory, the description and the last block of a file take besides its bytes.

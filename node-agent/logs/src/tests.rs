@@ -162,11 +162,13 @@ fn logs_go_for_the_budget_for_a_full_disk_and_for_their_age() {
         node.delete(&pod);
     }
     assert_eq!(node.texts(&all()).join(" "), format!("live quiet{}", " noise".repeat(15)));
-    assert!(node.archive.shrink());
+    assert!(!node.archive.shrink(BUDGET.bytes), "the pod that fills the disk is evicted instead");
+    assert!(node.archive.shrink(0));
+    assert!(!node.archive.shrink(0), "lasting pressure does not empty the archive");
     assert!(node.texts(&all()).join(" ").starts_with("live quiet noise") && node.texts(&all()).len() <= 9);
     node.archive.upkeep(Timestamp::now() + BUDGET.age * 2, &CancellationToken::new());
     assert_eq!(node.texts(&all()), ["live"]);
-    assert!(!node.archive.shrink() && !node.dir.path().join("kept").join(WEB).exists());
+    assert!(!node.archive.shrink(0) && !node.dir.path().join("kept").join(WEB).exists());
 }
 
 #[test]

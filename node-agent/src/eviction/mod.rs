@@ -130,8 +130,15 @@ impl Watchdog {
         let (mut observed, image_fs) = self.observe().await;
         let mut crossed =
             [signal::crossed(&self.thresholds, &observed), self.soft.observe(&observed, now)].concat();
-        // Logs that are only kept go first: they must neither evict a pod nor keep one away.
-        while self.concerns_logs(&crossed, image_fs.as_deref()) && log_archive::shrink(&self.shared).await {
+        // Retained logs go first, unless a pod uses more: a pod that fills the disk must not erase the logs of other tenants.
+        let mut largest_pod_bytes = 0;
+        if self.shared.log_archive.is_some() && self.concerns_logs(&crossed, image_fs.as_deref()) {
+            let candidates = self.candidates(true).await;
+            largest_pod_bytes = candidates.iter().map(|one| one.usage.disk_bytes).max().unwrap_or(0);
+        }
+        while self.concerns_logs(&crossed, image_fs.as_deref())
+            && log_archive::shrink(&self.shared, largest_pod_bytes).await
+        {
             observed = self.measure(image_fs.as_deref());
             crossed =
                 [signal::crossed(&self.thresholds, &observed), self.soft.observe(&observed, now)].concat();
@@ -235,9 +242,9 @@ impl Watchdog {
         self.shared.options.log_dir_of(pod).exists()
     }
 
-    async fn evict(&self, threshold: &Threshold, observed: &Observations, grace_s: i64) -> Option<Evicted> {
-        let (signal, mut pods, mut usage) = (threshold.signal, self.pods().await, self.usage().await);
-        let is_disk = signal.pressure() == Pressure::Disk;
+    /// The pods that may be evicted, with their usage.
+    async fn candidates(&self, is_disk: bool) -> Vec<Candidate> {
+        let (mut pods, mut usage) = (self.pods().await, self.usage().await);
         pods.retain(
             |pod| if self.runs(pod) { !spec::is_critical(pod) } else { is_disk && self.has_files(pod) },
         );
@@ -249,7 +256,13 @@ impl Watchdog {
             has_ended: !self.runs(&pod),
             pod,
         };
-        let candidates: Vec<Candidate> = pods.into_iter().map(candidate).collect();
+        pods.into_iter().map(candidate).collect()
+    }
+
+    async fn evict(&self, threshold: &Threshold, observed: &Observations, grace_s: i64) -> Option<Evicted> {
+        let signal = threshold.signal;
+        let is_disk = signal.pressure() == Pressure::Disk;
+        let candidates = self.candidates(is_disk).await;
         if is_disk && !self.has_workers {
             self.remove_without_api(&candidates, signal, observed).await;
             return None;
