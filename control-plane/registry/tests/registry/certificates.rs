@@ -67,6 +67,8 @@ async fn nobody_is_certified_as_master() {
     let object = request("kubernetes.io/kube-apiserver-client", "system:masters");
     let refused = world.create_at(&at(""), object).await.unwrap_err();
     assert_eq!(refused.code, 403);
+    let object = request("kubernetes.io/kube-apiserver-client", "system:kontiki:plugins");
+    assert_eq!(world.create_at(&at(""), object).await.unwrap_err().code, 403);
     let mut nonsense = request("example.com/own", "dev");
     nonsense["spec"]["request"] = json!("eA==");
     assert_eq!(world.create_at(&at(""), nonsense).await.unwrap_err().code, 422);

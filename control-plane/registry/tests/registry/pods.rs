@@ -232,3 +232,41 @@ async fn a_patch_of_the_status_can_remove_the_last_finalizer() {
     world.patch(&status, PatchBody::Strategic(json!({"metadata": {"finalizers": null}}))).await.unwrap();
     assert_eq!(world.get("nodes", "n1").await.unwrap_err().code, 404);
 }
+
+#[tokio::test]
+async fn a_node_cannot_claim_foreign_pod_ips() {
+    let world = world().await;
+    let built_in = json!({api::identity::BUILT_IN_NETWORK: "true"});
+    for (name, labels, cidr) in [
+        ("own", &built_in, "10.0.1.0/24"),
+        ("other", &built_in, "10.0.2.0/24"),
+        ("cni", &json!({}), "10.0.3.0/24"),
+    ] {
+        let node = json!({"metadata": {"name": name, "labels": labels}, "spec": {"podCIDR": cidr}});
+        world.create("nodes", node).await.unwrap();
+    }
+    crate::support::until("the cache", async || {
+        world.registry.cached(&crate::support::gvr("nodes")).is_some_and(|all| all.get("", "cni").is_some())
+    })
+    .await;
+    let rows = [
+        ("own", false, "10.0.1.5", None),
+        ("own", false, "10.0.2.5", Some(403)),
+        ("own", false, "192.0.2.1", Some(403)),
+        ("own", true, "192.0.2.1", None),
+        ("own", true, "10.0.2.5", Some(403)),
+        ("cni", false, "172.16.0.5", None),
+        ("cni", false, "10.0.2.5", Some(403)),
+    ];
+    for (index, (node, host_network, ip, expected)) in rows.into_iter().enumerate() {
+        let name = format!("p{index}");
+        let mut object = pod(&name);
+        object["spec"]["nodeName"] = json!(node);
+        object["spec"]["hostNetwork"] = json!(host_network);
+        world.create("pods", object).await.unwrap();
+        let patch = PatchBody::Merge(json!({"status": {"podIP": ip, "podIPs": [{"ip": ip}]}}));
+        let target = at("pods", &name).subresource("status");
+        let written = world.registry.patch(&as_node(node), &target, patch, &World::strict()).await;
+        assert_eq!(written.err().map(|status| status.code), expected, "{node} {host_network} {ip}");
+    }
+}
