@@ -4,7 +4,7 @@ use api::{
     GroupVersionResource, Status,
     objects::{ListOptions, Objects as _, PatchType, Scope, Target, WriteOptions},
 };
-use client::grpc::{Config, Remote, Token as Bearer};
+use client::grpc::{ClientTls, Config, Remote, Token as Bearer};
 use jiff::SignedDuration;
 use k8s_openapi::api::{
     core::v1::{ConfigMap, Namespace, Secret},
@@ -71,6 +71,13 @@ impl Cluster {
     /// What somebody who has taken this cluster over finds in it.
     async fn credential(&self) -> String {
         self.membership().await.unwrap()["hub"]["token"].as_str().unwrap().to_owned()
+    }
+
+    fn as_user(&self, user: &str, group: &str) -> Remote {
+        let (pki, urls) = (self.server.pki(), [self.server.url()]);
+        let issued = pki.client(user, &[group]).unwrap();
+        let tls = ClientTls { ca: pki.ca().into(), cert: issued.certificate.into(), key: issued.key.into() };
+        Remote::connect(&urls, &tls).unwrap()
     }
 
     fn connect(&self, token: &str) -> Remote {
@@ -279,6 +286,22 @@ async fn the_hub_limits_what_a_member_exports_and_stores() {
     let patch = json!({"metadata": {"managedFields": [entry]}, "status": {"message": "written"}});
     let stored = call(&hostile, "patch", WORKS, "clusterset-b/shop.web/status", patch).await.unwrap();
     assert!(stored["status"]["message"] == "written" && !stored.to_string().contains("ballast"), "{stored}");
+
+    // The limit outlives the namespace.
+    let local = hub.as_user("admin", "system:masters");
+    call(&local, "patch", WORKS, "clusterset-b/shop.web", json!({"metadata": {"finalizers": null}}))
+        .await
+        .unwrap();
+    let limit = |object: &Value| {
+        object["metadata"]["annotations"]["multicluster.kontiki.io/export-namespaces"].clone()
+    };
+    let profile = async || call(&local, "get", PROFILES, "kontiki-clusterset/b", Value::Null).await.unwrap();
+    until(async || limit(&profile().await) == "").await;
+    let namespace =
+        async |verb: &str| call(&local, verb, "/v1/namespaces", "/clusterset-b", Value::Null).await;
+    namespace("delete").await.unwrap();
+    until(async || namespace("get").await.is_ok_and(|new| !api::meta::is_terminating(&new))).await;
+    assert_eq!(limit(&namespace("get").await.unwrap()), "");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -8,6 +8,7 @@ use async_trait::async_trait;
 use client::{
     Client, Error, clock,
     driver::{After, Reconcile},
+    neighbors::annotation,
     refs,
 };
 use k8s_openapi::api::{
@@ -23,7 +24,10 @@ use crate::{
     cluster_info::ClusterInfo,
     delete, limits, manifests,
     membership::{bytes_in, json_in},
-    names::{LEAVING_LABEL, MEMBER, MEMBER_LABEL, NAMESPACE, groups_of, is_member_name, namespace_of},
+    names::{
+        EXPORT_NAMESPACES, LEAVING_LABEL, MEMBER, MEMBER_LABEL, NAMESPACE, groups_of, is_member_name,
+        namespace_of,
+    },
     profile::{IS_HUB, POD_CIDRS, SERVICE_CIDRS, SET_NAME},
     request::{self, Request},
 };
@@ -86,7 +90,7 @@ impl Controller {
             Answer::Admit => {
                 let Request { name, pod_cidrs, service_cidrs, secret } = &request;
                 self.create_profile(name, id, *pod_cidrs, *service_cidrs).await?;
-                manifests::apply(&self.client, &access::of_member(name, id, &self.resources)).await?;
+                self.provision(name, id).await?;
                 let (groups, description) =
                     (groups_of(name).join(","), format!("member {name} of the cluster set"));
                 let mut credential =
@@ -187,8 +191,31 @@ impl Controller {
             }
         }
         let id = profile.as_ref().and_then(token_id).unwrap_or_default();
-        manifests::apply(&self.client, &access::of_member(name, id, &self.resources)).await?;
+        self.provision(name, id).await?;
         Ok(After::Delay(limits::RESYNC_PERIOD))
+    }
+
+    /// Creates a member's namespace and its contents. The profile keeps a copy of the namespace's export limit, so that a
+    /// recreated namespace has the limit before the member has any permissions in it.
+    async fn provision(&self, name: &str, token_id: &str) -> Result<(), Error> {
+        let [mut namespace, contents @ ..] = access::of_member(name, token_id, &self.resources);
+        let profile: ClusterProfile = self.client.get(NAMESPACE, name).await?;
+        let saved = annotation(&profile.metadata, EXPORT_NAMESPACES);
+        if let Some(limit) = saved {
+            namespace["metadata"]["annotations"][EXPORT_NAMESPACES] = json!(limit);
+        }
+        let found = self.client.find::<Namespace>("", &namespace_of(name)).await?;
+        match found.filter(|found| label(found, MEMBER_LABEL) == Some(name)) {
+            Some(found) => {
+                let limit = annotation(&found.metadata, EXPORT_NAMESPACES);
+                if limit != saved {
+                    let patch = json!({"metadata": {"annotations": {EXPORT_NAMESPACES: limit}}});
+                    self.client.merge::<ClusterProfile>(NAMESPACE, name, &patch).await?;
+                }
+            }
+            None => drop(manifests::apply(&self.client, &[namespace]).await?),
+        }
+        manifests::apply(&self.client, &contents).await.map(drop)
     }
 
     async fn clean_up(&self, name: &str) -> Result<After, Error> {
