@@ -9,6 +9,8 @@ use crate::names::{is_dns_label, is_dns_subdomain};
 pub const NODES: &str = "system:nodes";
 /// Group of the plugins that a supervisor runs. It has no rights, but the API server counts it as part of the control plane.
 pub const PLUGINS: &str = "system:kontiki:plugins";
+/// Group for dry runs that test whether admission accepts an object meant for another cluster. They are exempt from quota.
+pub const ADMISSION_PROBES: &str = "system:kontiki:admission-probes";
 /// Annotation by which a node, or an administrator, asks that the node be removed from the cluster.
 pub const LEAVING: &str = "kontiki.io/leaving";
 /// Group of the bootstrap tokens that nodes join with.

@@ -102,4 +102,5 @@ pub struct Hub {
     pub name: String,
     /// All members. The context's informers include it.
     pub clusters: Clusters,
+    pub(crate) server: std::sync::Arc<dyn crate::Server>,
 }

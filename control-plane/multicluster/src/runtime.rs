@@ -166,6 +166,7 @@ impl Runtime {
                 cluster: name.clone(),
                 is_hub,
                 administrator: self.administrator.clone(),
+                server: self.server.clone(),
                 installed: Arc::default(),
                 part,
             };
@@ -208,6 +209,7 @@ struct PartPlugin {
     cluster: String,
     is_hub: bool,
     administrator: Client,
+    server: Arc<dyn Server>,
     /// Set once the part's manifests are applied. A part whose manifests are refused holds up no other.
     installed: Arc<tokio::sync::OnceCell<Value>>,
 }
@@ -232,7 +234,7 @@ impl Plugin for PartPlugin {
         self.installed.get_or_try_init(|| manifests::apply(&administrator, &objects)).await?;
         let (name, clusters) = (self.cluster.clone(), Clusters::new(&context.informers));
         let Some(hub) = self.hub.clone() else {
-            return self.part.run_hub(context, Hub { name, clusters }).await;
+            return self.part.run_hub(context, Hub { name, clusters, server: self.server.clone() }).await;
         };
         let member = Member {
             namespace: namespace_of(&name),

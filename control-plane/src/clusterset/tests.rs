@@ -338,3 +338,81 @@ async fn the_metrics_of_the_parts_are_served() {
     until(async || page().await.contains("clusterset_placement_hub_failovers_total 0")).await;
     assert_eq!(page().await.matches("# TYPE kontiki_plugin_running ").count(), 1);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_placement_is_bound_by_the_hubs_admission_and_its_authors_permissions() {
+    const PLACEMENTS: &str = "multicluster.kontiki.io/v1alpha1/placements";
+    const DEPLOYMENTS: &str = "apps/v1/deployments";
+    const POLICIES: &str = "admissionregistration.k8s.io/v1/validatingadmissionpolicies";
+    const POLICY_BINDINGS: &str = "admissionregistration.k8s.io/v1/validatingadmissionpolicybindings";
+    const ROLE_BINDINGS: &str = "rbac.authorization.k8s.io/v1/rolebindings";
+    let (hub, b) = (Cluster::hub().await, Cluster::start("10.202.0.0/16").await);
+    b.join("b", &hub, hub.token().await).await.unwrap();
+    let (admin, tenant) = (hub.as_user("admin", "system:masters"), hub.as_user("tenant", "tenants"));
+    let rule = json!({"apiGroups": ["", "apps"], "apiVersions": ["v1"], "resources": ["pods", "deployments"], "operations": ["CREATE"]});
+    let policy = json!({"matchConstraints": {"resourceRules": [rule]}, "validations": [
+        {"expression": "!has(object.spec.hostPID)", "message": "no hostPID"},
+        {"expression": "!has(object.spec.paused) || request.userInfo.username != 'tenant'", "message": "no pause"},
+    ]});
+    let labels = json!({"app": "web"});
+    let template =
+        json!({"metadata": {"labels": labels}, "spec": {"containers": [{"name": "c", "image": "web:1"}]}});
+    let binding = json!({"roleRef": {"kind": "ClusterRole", "name": "cluster-admin"}, "subjects": [{"kind": "Group", "name": "tenants"}]});
+    for (resource, namespace, mut object) in [
+        (POLICIES, "", json!({"spec": policy})),
+        (POLICY_BINDINGS, "", json!({"spec": {"policyName": "web", "validationActions": ["Deny"]}})),
+        (ROLE_BINDINGS, "default", binding),
+        // A full quota at the hub must not keep pods from members.
+        ("/v1/resourcequotas", "default", json!({"spec": {"hard": {"pods": "0"}}})),
+        (
+            DEPLOYMENTS,
+            "default",
+            json!({"spec": {"selector": {"matchLabels": labels}, "template": template}}),
+        ),
+    ] {
+        object["metadata"] = json!({"name": "web"});
+        call(&admin, "create", resource, namespace, object).await.unwrap();
+    }
+    let patch = async |user: &Remote, resource: &str, patch: Value| {
+        call(user, "patch", resource, "default/web", patch).await.unwrap()
+    };
+    let sent = async || {
+        let work =
+            call(&admin, "get", WORKS, "clusterset-b/default.web", Value::Null).await.unwrap_or_default();
+        work["spec"]["manifests"][0]["object"]["spec"].clone()
+    };
+    let reports = async |text: &str| {
+        let placement = call(&admin, "get", PLACEMENTS, "default/web", Value::Null).await.unwrap();
+        placement["status"].to_string().contains(text)
+    };
+    let overriding = |path: &str, value: Value| {
+        let patch = json!([{"op": "add", "path": path, "value": value}]);
+        json!({"spec": {"overrides": [{"cluster": "b", "resource": "deployments", "patch": patch}]}})
+    };
+    let mut placement = overriding("/spec/minReadySeconds", json!(7));
+    placement["metadata"] = json!({"name": "web"});
+    placement["spec"]["objects"] = json!([{"group": "apps", "resource": "deployments", "name": "web"}]);
+    until(async || call(&tenant, "create", PLACEMENTS, "default", placement.clone()).await.is_ok()).await;
+    until(async || sent().await["minReadySeconds"] == 7).await;
+    let first = sent().await;
+    let forged = patch(&tenant, PLACEMENTS, json!({"author": {"username": "admin"}})).await;
+    assert_eq!(forged["author"]["username"], "tenant");
+
+    for (path, refusal) in [("/spec/template/spec/hostPID", "no hostPID"), ("/spec/paused", "no pause")] {
+        patch(&tenant, PLACEMENTS, overriding(path, json!(true))).await;
+        until(async || reports(refusal).await).await;
+        assert_eq!(sent().await, first);
+    }
+    let pod_spec = |spec: Value| json!({"spec": {"template": {"spec": spec}}});
+    patch(&tenant, DEPLOYMENTS, pod_spec(json!({"hostPID": true}))).await;
+    patch(&tenant, PLACEMENTS, json!({"spec": {"overrides": null}})).await;
+    until(async || reports("no hostPID").await).await;
+
+    call(&admin, "delete", ROLE_BINDINGS, "default/web", Value::Null).await.unwrap();
+    until(async || call(&tenant, "list", PLACEMENTS, "default", Value::Null).await.is_err()).await;
+    patch(&admin, DEPLOYMENTS, pod_spec(json!({"hostPID": null, "hostname": "new"}))).await;
+    until(async || reports("tenant may no longer").await).await;
+    assert_eq!(sent().await, first);
+    patch(&admin, PLACEMENTS, json!({"author": null})).await;
+    until(async || sent().await["template"]["spec"]["hostname"] == "new").await;
+}

@@ -27,7 +27,7 @@ use super::{
     limits, manifest,
     member::ENFORCE,
     plan::{Cluster, Observed, Plan, Sources},
-    report, shares,
+    report, review, shares,
 };
 use crate::{Hub, names};
 
@@ -139,10 +139,16 @@ impl Reconcile for Controller {
         if !is_deleted {
             set_finalizer(&self.api, &mut placement, true).await?;
         }
-        let sources = self.read(key, &placement).await?;
+        let mut sources = self.read(key, &placement).await?;
         let (hub, now) = (self.hub.name.as_str(), clock::now());
-        let plan =
-            Observed { placement: &placement, hub, clusters: &clusters, sources: &sources, now }.plan();
+        let observed = Observed { placement: &placement, hub, clusters: &clusters, sources: &sources, now };
+        let mut plan = observed.plan();
+        let refused = review::refusals(&*self.hub.server, &observed, &plan).await;
+        if !refused.is_empty() {
+            sources.refused = refused;
+            plan =
+                Observed { placement: &placement, hub, clusters: &clusters, sources: &sources, now }.plan();
+        }
         self.write_status(key, &mut placement, &plan.status).await?;
         let mut failures = Vec::new();
         for source in sources.objects.iter().filter(|one| one.of.is_deployments()) {
@@ -191,7 +197,12 @@ impl Controller {
     async fn read(&self, key: &ObjectKey, placement: &Placement) -> Result<Sources, Error> {
         let mut sources = Sources::default();
         let discovery = self.api.discover().await?;
-        let resources: BTreeSet<&Resource> = placement.spec.objects.iter().map(|one| &one.of).collect();
+        let mut resources: BTreeSet<&Resource> = placement.spec.objects.iter().map(|one| &one.of).collect();
+        if let Some(why) = review::missing_permission(&self.api.0, placement, &resources).await? {
+            sources.problems.push(why);
+            sources.is_unauthorized = true;
+            sources.unread.extend(std::mem::take(&mut resources).into_iter().cloned());
+        }
         for of in resources {
             let selectors: Vec<&ObjectSelector> =
                 placement.spec.objects.iter().filter(|one| one.of == *of).collect();

@@ -17,12 +17,21 @@ pub(super) type Shares = BTreeMap<String, i32>;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Placement {
     pub(super) metadata: ObjectMeta,
+    pub(super) author: Option<Author>,
     pub(super) spec: Spec,
     #[serde(default)]
     pub(super) status: Status,
 }
 
 kind!(Placement, "multicluster.kontiki.io", "v1alpha1", "placements", NamespaceResourceScope);
+
+/// The user whose permissions a Placement uses. Only admission sets it.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Author {
+    pub(super) username: String,
+    pub(super) groups: Vec<String>,
+}
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]

@@ -24,6 +24,7 @@
 //! | `plan` | the Works and the status of one Placement |
 //! | `hub`, `member` | the reads and writes |
 //! | `admission` | who may place what |
+//! | `review` | whether the author still may, and whether the hub would admit what members are sent |
 
 mod access;
 mod admission;
@@ -35,6 +36,7 @@ mod manifest;
 mod member;
 mod plan;
 mod report;
+mod review;
 mod shares;
 
 use std::sync::LazyLock;
@@ -88,6 +90,7 @@ impl Part for Placements {
     fn hub_rights(&self) -> Option<Rights> {
         let rights = on_resources(READ)
             .allow(&["get"], "", &["namespaces"])
+            .allow(&["create"], "authorization.k8s.io", &["subjectaccessreviews"])
             .allow(READ, "apps", &["replicasets"])
             .allow(&["patch"], "apps", &["deployments", "deployments/status"])
             .allow(READ, GROUP, &["placements", "works"])

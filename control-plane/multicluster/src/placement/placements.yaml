@@ -29,6 +29,12 @@ spec:
             type: object
             properties:
               name: {type: string, maxLength: 63}
+          author:
+            description: The user who last changed the spec, set by the server. Remove this field to become the author.
+            type: object
+            properties:
+              username: {type: string}
+              groups: {type: array, items: {type: string}}
           spec:
             type: object
             required: [objects]

@@ -31,7 +31,7 @@ pub(super) struct Cluster {
 
 impl Cluster {
     /// What it has been sent.
-    fn manifests(&self) -> &[Manifest] {
+    pub(super) fn manifests(&self) -> &[Manifest] {
         self.work.as_ref().map_or(&[][..], |work| &work.spec.manifests[..])
     }
 }
@@ -45,6 +45,10 @@ pub(super) struct Sources {
     pub(super) deselected: BTreeSet<String>,
     /// Resources that could not be read. Members keep what they have of them.
     pub(super) unread: BTreeSet<Resource>,
+    /// Whether the author lacks a permission. Members keep the objects that they have.
+    pub(super) is_unauthorized: bool,
+    /// Why the hub's admission refuses an object, by cluster and [`Manifest::id`]. The member keeps its version.
+    pub(super) refused: BTreeMap<(String, String), String>,
     /// The ReplicaSets of the Deployments.
     pub(super) sets: Vec<Value>,
     pub(super) pod_security: String,
@@ -97,8 +101,11 @@ impl Observed<'_> {
                 let mut work = self.work(cluster, &plan.deployments, &mut problems);
                 work.failed_over = state.is_some_and(shares::is_replaced);
                 // A Work that has vanished cannot say what the member must keep, so it returns only when it can be made whole.
-                let Sources { unread, deselected, .. } = self.sources;
-                let is_whole = problems.len() == before && unread.is_empty() && deselected.is_empty();
+                let Sources { unread, deselected, is_unauthorized, .. } = self.sources;
+                let is_whole = problems.len() == before
+                    && unread.is_empty()
+                    && deselected.is_empty()
+                    && !is_unauthorized;
                 let is_new = self.placement.status.clusters.iter().all(|one| one.name != cluster.name);
                 if cluster.work.is_some() || is_whole || (is_new && is_selected) {
                     plan.works.insert(cluster.name.clone(), work);
@@ -222,7 +229,11 @@ impl Observed<'_> {
             }
             let kept = || old.iter().find(|one| one.id() == source.id()).cloned();
             // Admission has not checked that the author of this spec may write a Deployment that it no longer names.
-            let next = if source.of.is_deployments() && self.sources.deselected.contains(source.name()) {
+            let is_deselected = source.of.is_deployments() && self.sources.deselected.contains(source.name());
+            let next = if is_deselected || self.sources.is_unauthorized {
+                kept()
+            } else if let Some(why) = self.sources.refused.get(&(cluster.name.clone(), source.id())) {
+                problems.push(format!("the hub refuses {} for cluster {}: {why}", source.id(), cluster.name));
                 kept()
             } else {
                 let rendered = manifest::render(source, &self.placement.spec.overrides, &cluster.name);

@@ -270,6 +270,11 @@ impl Write<'_> {
         };
         let writer = self.core.writer(self.caller, self.options.dry_run);
         let write = |cost| writer.put(key.clone(), expected, &admitted, lease, side.clone().and(cost));
+        if self.options.dry_run
+            && self.caller.groups.iter().any(|group| group == api::identity::ADMISSION_PROBES)
+        {
+            return write(Side::default()).await;
+        }
         let operation = if old.is_some() { Operation::Update } else { Operation::Create };
         let refuse = |why: &str| self.request(operation, old).forbid(why);
         quota::charged(self.core, &self.target.scope.namespace, &charge, self.options.dry_run, refuse, write)
