@@ -37,6 +37,9 @@ enum Command {
         /// Time to live, such as 30m or 48h
         #[arg(long, value_name = "DURATION", default_value = TOKEN_TTL, value_parser = parse_ttl)]
         ttl: SignedDuration,
+        /// Let this existing member join again, to replace an expired or stolen credential
+        #[arg(long, value_name = "NAME")]
+        member: Option<String>,
     },
     /// Make this cluster a member of a set
     Join {
@@ -89,7 +92,7 @@ impl Command {
                 );
                 println!("kontiki clusterset join {address} --token {token} --name NAME");
             }
-            Self::Token { ttl } => println!("{}", cluster.token(ttl).await?),
+            Self::Token { ttl, member } => println!("{}", cluster.token_for(member, ttl).await?),
             Self::Join { hub, token, name } => {
                 cluster.join(&name, &Invitation { address: hub, token: token.parse()? }).await?;
                 println!("this cluster has joined as {name}");

@@ -6,6 +6,8 @@ pub const NAMESPACE: &str = "kube-system";
 pub const SECRET_TYPE: &str = "bootstrap.kubernetes.io/token";
 /// Before the id in their names.
 pub const SECRET_PREFIX: &str = "bootstrap-token-";
+/// Label of a token that is not deleted when it expires, so that it works again after a wrong clock is corrected.
+pub const RETAINED: &str = "kontiki.io/retain-expired";
 /// Characters of the public part of a token.
 pub const ID_CHARS: usize = 6;
 /// Characters of its secret part.

@@ -91,38 +91,51 @@ pub async fn init(client: &Client, name: &str) -> Result<(), Error> {
     until_healthy(client, name).await
 }
 
-/// Stores a bootstrap token with which one cluster can join.
+/// Stores a bootstrap token with which one cluster can join, or with which the existing `member` gets a new credential.
 #[boxed]
-pub async fn add_token(client: &Client, id: &str, secret: &str, expires: Timestamp) -> Result<(), Error> {
-    require_hub(client).await?;
+pub async fn add_token(
+    client: &Client,
+    id: &str,
+    secret: &str,
+    expires: Timestamp,
+    member: Option<String>,
+) -> Result<(), Error> {
+    let hub = require_hub(client).await?.name;
     let mut token =
-        request::bootstrap_token(id, secret, TOKENS_GROUP, "admits one cluster to the cluster set");
-    token["stringData"]["expiration"] = format!("{expires:.0}").into();
+        request::bootstrap_token(id, secret, TOKENS_GROUP, "admits one cluster to the cluster set", expires);
+    if let Some(name) = member {
+        if name == hub || members(client).await?.iter().all(|one| one.name != name) {
+            return Err(refused(format!("no cluster has joined as {name}; see `kontiki clusterset status`")));
+        }
+        if !restore::suspended(client).await?.is_empty() {
+            return Err(refused(restore::ADVICE));
+        }
+        token["stringData"][request::FOR_MEMBER] = name.into();
+    }
     let token = manifests::apply(client, &[token]).await?;
-    let owner = json!({"apiVersion": "v1", "kind": "Secret", "name": api::meta::name(&token), "uid": api::meta::uid(&token)});
-    let (name, rbac) = (format!("{}{id}", request::PREFIX), "rbac.authorization.k8s.io");
-    let metadata = json!({"namespace": bootstrap_token::NAMESPACE, "name": name, "ownerReferences": [owner]});
-    let rule = json!({"apiGroups": [""], "resources": ["secrets"], "resourceNames": [name], "verbs": ["get", "update"]});
-    let objects = [
-        json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "type": request::TYPE}),
-        json!({"apiVersion": format!("{rbac}/v1"), "kind": "Role", "metadata": metadata, "rules": [rule]}),
-        json!({
-            "apiVersion": format!("{rbac}/v1"), "kind": "RoleBinding", "metadata": metadata,
-            "roleRef": {"apiGroup": rbac, "kind": "Role", "name": name},
-            "subjects": [{"apiGroup": rbac, "kind": "User", "name": format!("system:bootstrap:{id}")}],
-        }),
-    ];
-    manifests::apply(client, &objects).await?;
+    manifests::apply(client, &request::objects(id, api::meta::uid(&token))).await?;
     Ok(())
 }
 
-/// Joins a set under this name. A refusal leaves this cluster and the token as they were.
+/// Joins a set under this name, or replaces this member's credential. A refusal leaves this cluster and the token as they were.
 #[boxed]
 pub async fn join(client: &Client, name: &str, invitation: Invitation) -> Result<(), Error> {
-    check_new(client, name).await?;
+    let is_member = Membership::read(client)
+        .await?
+        .is_some_and(|own| own.name == name && own.hub.is_some() && !own.is_leaving);
+    if !is_member {
+        check_new(client, name).await?;
+    }
     let Invitation { url, ca, token, secret } = invitation;
     let id = token.split('.').next().unwrap_or_default().to_owned();
-    let mut access = HubAccess { servers: vec![url.clone()], follows_servers: false, ca, token };
+    let mut access = HubAccess {
+        servers: vec![url.clone()],
+        follows_servers: false,
+        ca,
+        token,
+        next_token: None,
+        previous_tokens: Vec::new(),
+    };
     let as_guest = connect(&access)?;
     let published = ClusterInfo::read(&as_guest).await.map_err(|why| {
         refused(format!(
@@ -137,6 +150,7 @@ pub async fn join(client: &Client, name: &str, invitation: Invitation) -> Result
         pod_cidrs: own.cluster_cidr,
         service_cidrs: own.service_cidr,
         secret,
+        is_member,
     };
     let profile = ask(&as_guest, &connect(&access)?, &id, &request).await?;
     if published.urls().contains(&url) {
@@ -144,7 +158,11 @@ pub async fn join(client: &Client, name: &str, invitation: Invitation) -> Result
     }
     let set = profile.property(SET_NAME).unwrap_or_default().to_owned();
     let membership = Membership { name: name.to_owned(), set, hub: Some(access), is_leaving: false };
-    membership.create(client).await?;
+    if is_member {
+        Membership::update(client, |stored| *stored = membership).await?;
+    } else {
+        membership.create(client).await?;
+    }
     install(client, false).await?;
     until_healthy(client, name).await
 }
@@ -315,7 +333,7 @@ async fn failure_of<T>(request: impl Future<Output = Result<T, client::Error>>) 
     match timeout(limits::HUB_TIMEOUT, request).await {
         Ok(Ok(_)) => None,
         Ok(Err(why)) if why.is(api::Reason::Unauthorized) => {
-            Some("it refuses the credential, as it does after `kontiki clusterset remove`, or after a restore until `kontiki clusterset resume`".to_owned())
+            Some("it refuses the credential, as it does after `kontiki clusterset remove`, or after a restore until `kontiki clusterset resume`. For an expired credential, join again with `kontiki clusterset token --member`".to_owned())
         }
         Ok(Err(why)) => Some(chain(&why)),
         Err(_) => Some("it does not answer".to_owned()),

@@ -49,3 +49,15 @@ pub const STEP_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// How long `leave` and `status` wait for the hub, without which they work too.
 pub const HUB_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Lifetime of a member's credential, by the hub's clock.
+pub const CREDENTIAL_LIFETIME: Duration = Duration::from_secs(90 * 24 * 3600);
+
+/// Age at which a credential is replaced. A member can be offline for the rest of the lifetime.
+pub const CREDENTIAL_RENEWAL_AGE: Duration = Duration::from_secs(30 * 24 * 3600);
+
+/// Replaced credentials that a member keeps for a hub that is restored from a backup. Older ones have expired.
+pub const PREVIOUS_CREDENTIALS_MAX: usize = 2;
+
+/// Time between two attempts with those credentials, each of which the hub's audit log records.
+pub const CREDENTIAL_RETRY_PERIOD: Duration = Duration::from_secs(30);

@@ -37,6 +37,11 @@ pub(crate) struct HubAccess {
     pub(crate) ca: String,
     /// A bootstrap token of the hub.
     pub(crate) token: String,
+    /// The replacement of `token`. It is stored before the hub learns of it, so that a crash cannot lose it.
+    pub(crate) next_token: Option<String>,
+    /// Replaced tokens, newest first.
+    #[serde(default)]
+    pub(crate) previous_tokens: Vec<String>,
 }
 
 impl Membership {
@@ -70,6 +75,16 @@ impl Membership {
 impl HubAccess {
     pub(crate) fn connect(&self) -> Result<Remote, ConnectError> {
         Ok(Remote::connect(&self.endpoints(), &self.tls())?.with_token(Token::fixed(&self.token)))
+    }
+
+    /// Stores `new`, unless the stored access is no longer this one: that could undo the renewal of a credential.
+    pub(crate) async fn replace(&self, client: &Client, new: Self) -> Result<(), Error> {
+        let stored: Secret = client.get(NAMESPACE, NAME).await?;
+        let mut membership = Membership::of(&stored)?;
+        if membership.hub.replace(new).as_ref() != Some(self) {
+            return Err(Error::internal("update", "the membership", "it has changed"));
+        }
+        client.update(&membership.secret(stored.metadata)?).await.map(drop)
     }
 
     /// Gives a connection these servers and this CA.

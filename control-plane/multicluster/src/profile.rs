@@ -12,6 +12,9 @@ pub(crate) const HEALTHY: &str = "ControlPlaneHealthy";
 /// The condition of a member's own local profile that says whether its copies are current.
 pub(crate) const HUB_REACHABLE: &str = "HubReachable";
 
+/// The condition by which the hub asks a member to replace its credential.
+pub(crate) const RENEWAL_DUE: &str = "CredentialRenewalDue";
+
 /// The property that is `true` for the hub.
 pub(crate) const IS_HUB: &str = "hub.multicluster.kontiki.io";
 

@@ -416,3 +416,39 @@ async fn a_placement_is_bound_by_the_hubs_admission_and_its_authors_permissions(
     patch(&admin, PLACEMENTS, json!({"author": null})).await;
     until(async || sent().await["template"]["spec"]["hostname"] == "new").await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_credential_is_renewed_and_an_expired_one_can_be_replaced() {
+    let (hub, b) = (Cluster::hub().await, Cluster::start("10.202.0.0/16").await);
+    b.join("b", &hub, hub.token().await).await.unwrap();
+    let (first, client) = (b.credential().await, hub.admin.client());
+    let name = format!("bootstrap-token-{}", &first[..6]);
+    let days_left = async || {
+        let data = client.get::<Secret>("kube-system", &name).await.unwrap().data.unwrap();
+        let expires: jiff::Timestamp = String::from_utf8_lossy(&data["expiration"].0).parse().unwrap();
+        expires.duration_since(client::clock::now()).as_hours() / 24
+    };
+    let expire_in = async |hours: i64| {
+        let expires = client::clock::now() + SignedDuration::from_hours(hours);
+        let patch = json!({"stringData": {"expiration": format!("{expires:.0}")}});
+        client.merge::<Secret>("kube-system", &name, &patch).await.unwrap();
+    };
+    let is_accepted = async |token: &str| {
+        call(&hub.connect(token), "list", WORKS, "clusterset-b", Value::Null).await.is_ok()
+    };
+    assert_eq!(days_left().await, 89);
+
+    expire_in(24).await;
+    until(async || b.credential().await != first).await;
+    let second = b.credential().await;
+    assert_eq!((is_accepted(&first).await, is_accepted(&second).await, days_left().await), (false, true, 89));
+
+    expire_in(-1).await;
+    until(async || !is_accepted(&second).await).await;
+    let said = b.join("b", &hub, hub.token().await).await.unwrap_err().to_string();
+    assert!(said.contains("token --member"), "{said}");
+    let token = hub.admin.token_for(Some("b".into()), SignedDuration::from_hours(1)).await.unwrap();
+    b.join("b", &hub, token).await.unwrap();
+    until(async || is_accepted(&b.credential().await).await).await;
+    assert!(client.find::<Secret>("kube-system", &name).await.unwrap().is_none());
+}

@@ -37,7 +37,14 @@ impl<'a> Plan<'a> {
             // A token with a time that cannot be read is valid at no time.
             let end = field(token, "expiration").map(|text| text.parse().unwrap_or(Timestamp::MIN));
             if end.is_some_and(|end| end < now) {
-                plan.expired.push(token);
+                if !token
+                    .metadata
+                    .labels
+                    .iter()
+                    .any(|labels| labels.contains_key(api::bootstrap_token::RETAINED))
+                {
+                    plan.expired.push(token);
+                }
                 continue;
             }
             plan.next_expiration = plan.next_expiration.into_iter().chain(end).min();
@@ -138,5 +145,13 @@ mod tests {
             assert_eq!(plan.expired.len(), usize::from(is_expired), "{end}");
             assert_eq!(plan.next_expiration, end.parse().ok().filter(|_| !is_expired), "{end}");
         }
+    }
+
+    #[test]
+    fn a_retained_token_outlives_its_expiration() {
+        let mut tokens = token(&[("expiration", "2025-01-01T00:00:00Z")]);
+        Arc::make_mut(&mut tokens[0]).metadata.labels =
+            Some([(api::bootstrap_token::RETAINED.to_owned(), String::new())].into());
+        assert!(plan(&tokens, SIGNATURE).expired.is_empty());
     }
 }

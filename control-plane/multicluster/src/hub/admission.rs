@@ -18,7 +18,7 @@ const RESERVED: [&str; 7] =
 
 /// Checks a request against the other members and the addresses of the hub's servers.
 pub(super) fn check(request: &Request, others: &[Cluster], hub: &[IpAddr]) -> Result<(), String> {
-    let Request { name, pod_cidrs, service_cidrs, secret } = request;
+    let Request { name, pod_cidrs, service_cidrs, secret, .. } = request;
     if !is_member_name(name) {
         return Err(format!("the name must be a DNS label of at most {NAME_LENGTH_MAX} characters"));
     }
@@ -116,7 +116,13 @@ mod tests {
             ..Cluster::default()
         };
         let (pod_cidrs, service_cidrs) = (pods.parse().unwrap(), services.parse().unwrap());
-        let request = Request { name: name.to_owned(), pod_cidrs, service_cidrs, secret: "a".repeat(16) };
+        let request = Request {
+            name: name.to_owned(),
+            pod_cidrs,
+            service_cidrs,
+            secret: "a".repeat(16),
+            is_member: false,
+        };
         check(&request, &vec![member; members], &[[192, 168, 0, 1].into()]).err().unwrap_or_default()
     }
 
@@ -128,7 +134,13 @@ mod tests {
     #[test]
     fn a_pod_cidr_may_not_contain_a_node() {
         let (pod_cidrs, service_cidrs) = ("10.2.0.0/16".parse().unwrap(), "10.96.0.0/16".parse().unwrap());
-        let request = Request { name: "c".to_owned(), pod_cidrs, service_cidrs, secret: String::new() };
+        let request = Request {
+            name: "c".to_owned(),
+            pod_cidrs,
+            service_cidrs,
+            secret: String::new(),
+            is_member: false,
+        };
         for (address, is_refused) in [("10.2.0.7", true), ("::ffff:10.2.0.7", true), ("10.3.0.7", false)] {
             let said = check_nodes(&request, &[("b".to_owned(), address.parse().unwrap())]);
             assert_eq!(said.is_err_and(|why| why.contains("the member b")), is_refused, "{address}");

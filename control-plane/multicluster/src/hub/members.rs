@@ -18,7 +18,7 @@ use k8s_openapi::api::{
 use serde_json::json;
 use tracing::info;
 
-use super::{access, admission, label, nodes};
+use super::{access, admission, credential, label, nodes};
 use crate::{
     Cluster, ClusterProfile, HubResource,
     cluster_info::ClusterInfo,
@@ -77,25 +77,42 @@ impl Controller {
         let Some(stored) = stored.filter(|one| bytes_in(one, request::REFUSAL).is_empty()) else {
             return Ok(After::Change);
         };
-        let Ok(request) = json_in::<Request>(&stored, request::REQUEST) else { return Ok(After::Change) };
         // The request outlives its token for a moment, and must not admit a removed member again.
-        if self.client.find::<Secret>(namespace, &token).await?.is_none() {
+        let Some(owner) = self.client.find::<Secret>(namespace, &token).await? else {
+            return Ok(After::Change);
+        };
+        if label(&owner, MEMBER_LABEL).is_some() {
+            credential::renew(&self.client, id, &owner, &stored).await?;
             return Ok(After::Change);
         }
-        match self.decide(id, &request).await? {
+        let Ok(request) = json_in::<Request>(&stored, request::REQUEST) else { return Ok(After::Change) };
+        let member = String::from_utf8_lossy(bytes_in(&owner, request::FOR_MEMBER));
+        let answer = if request.is_member || !member.is_empty() {
+            self.decide_return(id, &request, &member).await?
+        } else {
+            self.decide(id, &request).await?
+        };
+        match answer {
             Answer::Wait => return Ok(After::Delay(limits::RETRY_PERIOD)),
             Answer::Refuse(why) => {
                 self.client.merge_seen(&stored, json!({"stringData": {request::REFUSAL: why}})).await?;
             }
             Answer::Admit => {
-                let Request { name, pod_cidrs, service_cidrs, secret } = &request;
+                let Request { name, pod_cidrs, service_cidrs, secret, .. } = &request;
+                self.revoke(name, &request::credential_id(id)).await?;
                 self.create_profile(name, id, *pod_cidrs, *service_cidrs).await?;
                 self.provision(name, id).await?;
                 let (groups, description) =
                     (groups_of(name).join(","), format!("member {name} of the cluster set"));
-                let mut credential =
-                    request::bootstrap_token(&request::credential_id(id), secret, &groups, &description);
-                credential["metadata"]["labels"] = json!({MEMBER_LABEL: name});
+                let mut credential = request::bootstrap_token(
+                    &request::credential_id(id),
+                    secret,
+                    &groups,
+                    &description,
+                    credential::expiration(),
+                );
+                credential["metadata"]["labels"] =
+                    json!({MEMBER_LABEL: name, bootstrap_token::RETAINED: "true"});
                 manifests::apply(&self.client, &[credential]).await?;
                 delete::<Secret>(&self.client, namespace, &token).await?;
                 delete::<Secret>(&self.client, namespace, refs::name(&stored)).await?;
@@ -147,6 +164,29 @@ impl Controller {
         })
     }
 
+    /// Decides whether an existing member gets a new credential. `member` is the name that the token was issued for, if any.
+    async fn decide_return(&self, id: &str, request: &Request, member: &str) -> Result<Answer, Error> {
+        let refuse = |why: &str| Ok(Answer::Refuse(why.to_owned()));
+        if member.is_empty() {
+            return refuse("it is in a set already: use `kontiki clusterset token --member`, or leave first");
+        }
+        let profile = self.client.find::<ClusterProfile>(NAMESPACE, member).await?;
+        let has_same_cidrs = profile.as_ref().and_then(Cluster::of).is_some_and(|known| {
+            request.pod_cidrs.iter().eq(known.pod_cidrs)
+                && request.service_cidrs.iter().eq(known.service_cidrs)
+        });
+        if !request.is_member || request.name != member || !has_same_cidrs {
+            return refuse(&format!("the token is only for the existing member {member}"));
+        }
+        let credential = format!("{SECRET_PREFIX}{}", request::credential_id(id));
+        match self.client.find::<Secret>(bootstrap_token::NAMESPACE, &credential).await? {
+            Some(other) if label(&other, MEMBER_LABEL) != Some(member) => {
+                refuse("the id of the credential is taken: use another token")
+            }
+            Some(_) | None => Ok(Answer::Admit),
+        }
+    }
+
     async fn create_profile(
         &self,
         name: &str,
@@ -191,6 +231,9 @@ impl Controller {
             }
         }
         let id = profile.as_ref().and_then(token_id).unwrap_or_default();
+        if let Some(profile) = profile.as_ref().filter(|_| name != self.hub) {
+            credential::offer_renewal(&self.client, profile, &request::credential_id(id)).await?;
+        }
         self.provision(name, id).await?;
         Ok(After::Delay(limits::RESYNC_PERIOD))
     }
@@ -218,12 +261,20 @@ impl Controller {
         manifests::apply(&self.client, &contents).await.map(drop)
     }
 
-    async fn clean_up(&self, name: &str) -> Result<After, Error> {
+    /// Deletes a member's credentials, except the one with the id `keep`.
+    async fn revoke(&self, name: &str, keep: &str) -> Result<(), Error> {
         let selector = format!("{MEMBER_LABEL}={name}");
         for credential in self.client.list::<Secret>(bootstrap_token::NAMESPACE, &selector).await? {
-            delete::<Secret>(&self.client, bootstrap_token::NAMESPACE, refs::name(&credential)).await?;
-            info!(member = name, "a cluster is no member of the cluster set any more");
+            if refs::name(&credential).strip_prefix(SECRET_PREFIX) != Some(keep) {
+                delete::<Secret>(&self.client, bootstrap_token::NAMESPACE, refs::name(&credential)).await?;
+                info!(member = name, "revoked the credential of a cluster set member");
+            }
         }
+        Ok(())
+    }
+
+    async fn clean_up(&self, name: &str) -> Result<After, Error> {
+        self.revoke(name, "").await?;
         let namespace = self.client.find::<Namespace>("", &namespace_of(name)).await?;
         if namespace.is_some_and(|one| label(&one, MEMBER_LABEL) == Some(name) && !refs::is_terminating(&one))
         {

@@ -4,6 +4,7 @@
 
 pub(crate) mod access;
 mod admission;
+mod credential;
 mod health;
 mod members;
 mod nodes;
@@ -53,7 +54,14 @@ impl Plugin for Members {
             .allow_named(&["bind"], rbac, &["clusterroles"], &[access::OWN_ROLE])
             .in_namespace(NAMESPACE, profiles)
             .in_namespace(cluster_info::NAMESPACE, info)
-            .in_namespace(api::bootstrap_token::NAMESPACE, Rights::new().read::<Secret>().write::<Secret>())
+            .in_namespace(
+                api::bootstrap_token::NAMESPACE,
+                Rights::new().read::<Secret>().write::<Secret>().allow(
+                    &apply,
+                    rbac,
+                    &["roles", "rolebindings"],
+                ),
+            )
     }
 
     fn leadership(&self) -> Leadership {

@@ -1,5 +1,6 @@
 //! What every member does for its membership: it renews its Lease, and copies what the hub says of the set.
 
+mod credential;
 mod follow;
 mod lease;
 mod leave;
@@ -54,6 +55,7 @@ impl Part for Presence {
         lease::start(&context, member.clone(), claims);
         if !member.is_hub {
             follow::start(&context, &member, self.server.clone());
+            credential::start(&context, member.clone());
             mirror::start(&context, &member);
         }
         Ok(())

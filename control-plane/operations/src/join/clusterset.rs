@@ -79,10 +79,16 @@ impl Administrator {
     /// At the hub: makes a token that admits one cluster, and ends after `lifetime`.
     #[boxed]
     pub async fn token(&self, lifetime: SignedDuration) -> Result<Token, Error> {
+        self.token_for(None, lifetime).await
+    }
+
+    /// Like [`token`](Self::token). If it names a member, only that member can use it, to replace its credential.
+    #[boxed]
+    pub async fn token_for(&self, member: Option<String>, lifetime: SignedDuration) -> Result<Token, Error> {
         let expires = Timestamp::now().checked_add(lifetime);
         let expires = expires.map_err(super::Error::Lifetime)?;
         let token = Token::generate(&self.admin.ca)?;
-        admin::add_token(&self.client, &token.id, &token.secret, expires).await?;
+        admin::add_token(&self.client, &token.id, &token.secret, expires, member).await?;
         Ok(token)
     }
 
