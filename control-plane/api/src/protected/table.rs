@@ -17,9 +17,13 @@ const LEASE: Resource = ("coordination.k8s.io", "leases", "Lease", false);
 const ENDPOINT_SLICE: Resource = ("discovery.k8s.io", "endpointslices", "EndpointSlice", false);
 const UPGRADE: Resource = ("kontiki.io", "upgrades", "Upgrade", false);
 const WORK: Resource = ("multicluster.kontiki.io", "works", "Work", true);
+const CLUSTER_NETWORK: Resource = ("multicluster.kontiki.io", "clusternetworks", "ClusterNetwork", false);
+const EXPORTED_SERVICE: Resource = ("multicluster.kontiki.io", "exportedservices", "ExportedService", false);
 const CLUSTER_PROFILE: Resource = ("multicluster.x-k8s.io", "clusterprofiles", "ClusterProfile", false);
 
 const SYSTEM: &str = "kube-system";
+/// The members of a cluster set, at their hub.
+const MEMBERS: Writer = Group("system:bootstrappers:kontiki:clusterset:members");
 
 /// Declares each row as a constant and as an entry of the table, so that no row can be left out of it.
 macro_rules! table {
@@ -99,7 +103,7 @@ table! {
     CLUSTERSET_ELECTION = row("clusterset-election", LEASE, SYSTEM, "clusterset", &[User("system:clusterset")]);
     /// At a hub: the heartbeats of members, and their requests to leave. RBAC confines each member to its own.
     MEMBER_HEARTBEATS = row("member-heartbeats", LEASE, "clusterset-*", "member", &[
-        Group("system:bootstrappers:kontiki:clusterset:members"),
+        MEMBERS,
         Plugin("clusterset-membership-hub"),
     ]);
 
@@ -113,7 +117,15 @@ table! {
     /// A Node holds the key with which its machine joined.
     NODES = row("nodes", NODE, "*", "*", &[Authorized]);
     /// The members of a cluster set.
-    CLUSTER_PROFILES = row("cluster-profiles", CLUSTER_PROFILE, "*", "*", &[Authorized]);
+    CLUSTER_PROFILES = row("cluster-profiles", CLUSTER_PROFILE, "kontiki-clusterset", "*", &[
+        Plugin("clusterset-membership"),
+        Plugin("clusterset-membership-hub"),
+        Plugin("clusterset-leave"),
+    ]);
+    /// At a hub: the keys and addresses of each member's nodes.
+    CLUSTER_NETWORKS = row("cluster-networks", CLUSTER_NETWORK, "clusterset-*", "*", &[MEMBERS]);
+    /// At a hub: the endpoints that each member exports.
+    EXPORTED_SERVICES = row("exported-services", EXPORTED_SERVICE, "clusterset-*", "*", &[MEMBERS]);
 
     /// The CA with which API servers authenticate to aggregated ones.
     FRONT_PROXY_CA = row("front-proxy-ca", SECRET, SYSTEM, "front-proxy-ca", &[]);
@@ -130,8 +142,8 @@ table! {
     BOOTSTRAP_TOKENS = row("bootstrap-tokens", SECRET, SYSTEM, "bootstrap-token-*", &[Authorized]);
     /// All other Secrets.
     SECRETS = row("secrets", SECRET, "*", "*", &[Authorized]).restorable();
-    /// A Work holds copies of the Secrets that are placed on a member.
-    WORKS = row("works", WORK, "*", "*", &[Authorized]).restorable();
+    /// A Work holds copies of the Secrets that are placed on a member. RBAC lets the member write only its status.
+    WORKS = row("works", WORK, "*", "*", &[Plugin("clusterset-placement-hub"), MEMBERS]).restorable();
 }
 
 const fn row(

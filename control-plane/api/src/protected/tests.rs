@@ -100,3 +100,14 @@ fn the_garbage_collector_only_follows_owners() {
     assert!(!allows(COLLECTOR, &DNS, Some(&plain), None));
     assert!(!allows(COLLECTOR, &DNS, Some(&owned), Some(&patched(&owned, &json!({"data": {"a": "b"}})))));
 }
+
+#[test]
+fn a_work_cannot_write_protected_data_on_a_member() {
+    for row in TABLE.iter().filter(|row| !row.writers.contains(&Writer::Authorized)) {
+        assert!(
+            !allows("system:kontiki:plugin:clusterset-placement", row, None, Some(&example(row))),
+            "{}",
+            row.id
+        );
+    }
+}
