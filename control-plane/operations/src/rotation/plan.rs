@@ -74,12 +74,11 @@ fn encryption(current: &str) -> Result<(String, String), Status> {
     let used = with_keys_changed(&added, KeyChange::Use).map_err(refused)?;
     let old = keys_by_rule(current).unwrap_or_default().concat();
     let rules = keys_by_rule(&used).unwrap_or_default();
-    // `Use` takes the key whose name sorts last, and does not change which provider is the first.
+    // `Use` does not change which provider is the first.
     let new_key_writes = |keys: &Vec<Value>| keys.first().is_some_and(|writer| !old.contains(writer));
     if !rules.iter().filter(|keys| keys.iter().any(|key| !old.contains(key))).all(new_key_writes) {
         return Err(Status::bad_request(
-            "the new key would not encrypt: in encryption.yaml, the first provider must have keys of its own, \
-             and no key may have a name such as key-9, which sorts after key-YYYYMMDD",
+            "the new key would not encrypt: in encryption.yaml, the first provider must have keys of its own",
         ));
     }
     Ok((added, used))
@@ -279,6 +278,13 @@ mod tests {
         let identity_first = usual.replacen("providers:\n", "providers:\n  - identity: {}\n", 1);
         encryption(&usual).unwrap();
         encryption(&identity_first).unwrap_err();
-        encryption(&usual.replace("name: key-", "name: key-9")).unwrap_err();
+    }
+
+    #[test]
+    fn a_key_that_is_named_after_a_future_time_can_be_rotated() {
+        let current = registry::encryption::new_configuration().replace("name: key-2", "name: key-9");
+        let (added, used) = encryption(&current).unwrap();
+        let [old, added, used] = [current, added, used].map(|text| keys_by_rule(&text).unwrap().concat());
+        assert_eq!((&added[0], &used[0], &used[1]), (&old[0], &added[1], &old[0]));
     }
 }

@@ -7,9 +7,6 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use super::configuration::{API_VERSION, Configuration, KIND, Key, Provider};
 use crate::clock;
 
-/// The names of our keys begin with it and go on with a time.
-const NAME: &str = "key-";
-
 /// The configuration of a new cluster: Secrets, with one random key.
 pub fn new_configuration() -> String {
     let key = new_key();
@@ -37,7 +34,7 @@ pub fn new_configuration() -> String {
 pub enum KeyChange {
     /// A new key that only reads, until all servers have it.
     Add,
-    /// The newest key writes.
+    /// The last key, which [`Add`](Self::Add) has appended, writes. The time in its name may come from a wrong clock.
     Use,
     /// Both at once, for servers that share the file.
     Replace,
@@ -66,9 +63,9 @@ fn rotate(text: &str, change: KeyChange) -> Result<String, String> {
             KeyChange::Add => keys.push(new.clone()),
             KeyChange::Replace => keys.insert(0, new.clone()),
             KeyChange::Use => {
-                let ours = keys.iter().enumerate().filter(|(_, key)| key.name.starts_with(NAME));
-                let newest = ours.max_by_key(|(_, key)| key.name.clone()).map_or(0, |(at, _)| at);
-                keys[..=newest].rotate_right(1);
+                if let Some(added) = keys.pop() {
+                    keys.insert(0, added);
+                }
             }
         }
     }
@@ -76,7 +73,7 @@ fn rotate(text: &str, change: KeyChange) -> Result<String, String> {
 }
 
 fn new_key() -> Key {
-    Key { name: format!("{NAME}{}", clock::stamp()), secret: STANDARD.encode(clock::random_bytes::<32>()) }
+    Key { name: format!("key-{}", clock::stamp()), secret: STANDARD.encode(clock::random_bytes::<32>()) }
 }
 
 #[cfg(test)]
@@ -94,11 +91,6 @@ mod tests {
         assert_eq!((secrets(&added).len(), &secrets(&added)[0]), (2, &secrets(&first)[0]));
         let used = with_keys_changed(&added, KeyChange::Use).unwrap();
         assert_eq!(secrets(&used), [secrets(&added)[1].clone(), secrets(&added)[0].clone()]);
-        assert_eq!(
-            secrets(&with_keys_changed(&used, KeyChange::Use).unwrap()),
-            secrets(&used),
-            "it is the newest already"
-        );
         let replaced = with_keys_changed(&first, KeyChange::Replace).unwrap();
         assert_eq!((secrets(&replaced).len(), &secrets(&replaced)[1]), (2, &secrets(&first)[0]));
         let plain = format!(
