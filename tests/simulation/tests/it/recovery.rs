@@ -9,6 +9,11 @@ fn a_few_seeds_lose_no_data() {
     simulate(BINARY, "--recovery --seeds 4");
 }
 
+#[test]
+fn two_old_servers_accept_no_write_after_a_restore() {
+    simulate(BINARY, "--recovery --seeds 1 --in-order --operations join,join,backup,restore");
+}
+
 mod extended {
     use super::{BINARY, simulate};
 
