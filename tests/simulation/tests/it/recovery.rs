@@ -22,6 +22,8 @@ mod extended {
         let printed = simulate(BINARY, "--recovery --seeds 64");
         for event in [
             "operation: Restore",
+            "operation: RevertServerDisk",
+            "rotations completed",
             "dry runs that matched",
             "deleted volumes back in use",
             "volumes erased on request",
@@ -35,6 +37,13 @@ mod extended {
         let flags =
             "--recovery --worker --seeds 1 --in-order --operations delete-set,backup,undelete,restore,join";
         assert_eq!(simulate(BINARY, flags), simulate(BINARY, flags));
+    }
+
+    #[test]
+    fn a_founder_that_is_reverted_to_before_the_joins_is_replaced() {
+        let printed =
+            simulate(BINARY, "--recovery --seeds 1 --in-order --operations join,join,revert-server-disk");
+        assert!(printed.contains("servers replaced"), "{printed}");
     }
 
     bugs! {

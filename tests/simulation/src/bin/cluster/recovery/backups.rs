@@ -1,6 +1,5 @@
 //! Backup and restore. Both block and use real threads, so simulated time stands still while they run.
 
-use std::collections::BTreeSet;
 use std::path::Path;
 
 use anyhow::{Context, Result};
@@ -26,7 +25,6 @@ use crate::tree::Tree;
 pub struct Backup {
     made: Made,
     contents: Contents,
-    members: BTreeSet<usize>,
     is_rotating: bool,
 }
 
@@ -42,8 +40,7 @@ impl Recovery {
     pub(super) fn back_up(&mut self, server: usize) -> Result<()> {
         let service = self.cluster.servers[server].backups().context("the server does not run")?;
         let made = self.blocking(server, || Ok(service.write_archive()?))?;
-        let (contents, members) = (self.expected.clone(), self.members.clone());
-        self.backup = Some(Backup { made, contents, members, is_rotating: self.is_rotating });
+        self.backup = Some(Backup { made, contents: self.expected.clone(), is_rotating: self.is_rotating });
         Ok(())
     }
 
@@ -53,8 +50,7 @@ impl Recovery {
         self.replace_disk(server, Image::default())?;
         let directory = self.directory.clone();
         let mut archive = self.blocking(server, || open(&directory, &backup.made))?;
-        // An archive does not know the servers that joined later.
-        if others.iter().any(|other| backup.members.contains(other)) {
+        if !others.is_empty() {
             let is_refused = self.check_old_servers(&mut archive)?.is_err();
             expect(is_refused, "second-cluster", || format!("a restore is allowed while {others:?} run"))?;
             self.cluster.coverage.hit("restores refused");
@@ -78,6 +74,7 @@ impl Recovery {
         self.set_members([server].into());
         (self.expected, self.is_rotating) = (backup.contents, backup.is_rotating);
         self.moments.clear();
+        self.server_snapshots.clear();
         self.volumes.values_mut().for_each(|volume| volume.claim_uid = None);
         self.start_server(server);
         self.await_members()?;

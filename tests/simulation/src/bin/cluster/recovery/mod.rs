@@ -184,7 +184,12 @@ impl Recovery {
             }
         }
         self.cluster.repair_until(u64::MAX);
-        self.cluster.pass(ERASURE_MS)?;
+        let erased_ms = self.cluster.now_ms() + ERASURE_MS;
+        if self.is_rotating {
+            self.finish_rotation()?;
+        }
+        self.cluster.pass(erased_ms.saturating_sub(self.cluster.now_ms()))?;
+        self.await_members()?;
         self.observe()?;
         self.check_single_cluster()?;
         self.orphaned_volumes().iter().try_for_each(|name| self.recover_volume(name))
@@ -257,7 +262,10 @@ impl Recovery {
             Operation::RestartServer => Some(self.restart_server(member)),
             Operation::LoseServerDisk => Some(self.lose_server_disk(member)),
             Operation::RevertServerDisk => {
-                self.server_snapshots.remove(&member).map(|image| self.revert_server(member, image))
+                // A revert can be detected only if the other servers are a majority.
+                let servers: Vec<_> = self.server_snapshots.keys().copied().collect();
+                let server = self.pick(servers).filter(|_| members == SERVERS)?;
+                self.server_snapshots.remove(&server).map(|image| self.revert_server(server, image))
             }
             Operation::LoseNodeDisk => Some(self.replace_node_disk(node?, &Tree::default())),
             Operation::RevertNodeDisk => {

@@ -118,7 +118,6 @@ impl Recovery {
         let idle_ms = if members.len() == 1 { IDLE_MS } else { simulation_tests::limits::IDLE_MS };
         self.cluster.servers.iter().for_each(|server| self.cluster.world.set_idle_ms(server.host, idle_ms));
         self.members = members;
-        self.server_snapshots.clear();
     }
 
     /// Waits until every member is ready and can decrypt Secrets.
@@ -170,7 +169,9 @@ impl Recovery {
                 .into_iter()
                 .flatten()
                 .all(|one| one["votes"] == true && one["name"] != ""))
-        })
+        })?;
+        // Real servers do this by themselves, so that a restore knows the new member.
+        if self.backup.is_some() { self.back_up(server) } else { Ok(()) }
     }
 
     pub(super) fn leave(&mut self, server: usize) -> Result<()> {
@@ -180,6 +181,7 @@ impl Recovery {
         self.await_members()?;
         self.stop_server(server);
         self.set_members(others);
+        self.server_snapshots.clear();
         Ok(())
     }
 
@@ -193,7 +195,9 @@ impl Recovery {
             is_urgent: false,
         };
         self.is_rotating = !self.require("POST", &request.path(), &Value::Null)?["phase"].is_null();
-        self.cluster.coverage.add("rotations completed", u64::from(!self.is_rotating));
+        if !self.is_rotating {
+            self.cluster.coverage.hit("rotations completed");
+        }
         Ok(())
     }
 
@@ -220,12 +224,9 @@ impl Recovery {
         self.await_members()
     }
 
-    /// A revert can be detected only if the other servers are a majority.
     pub(super) fn snapshot_servers(&mut self) -> Result<()> {
-        if self.members.len() == SERVERS {
-            self.server_snapshots =
-                (0..SERVERS).map(|server| Ok((server, self.image(server)?))).collect::<Result<_>>()?;
-        }
+        let images = self.members.iter().map(|server| Ok((*server, self.image(*server)?)));
+        self.server_snapshots = images.collect::<Result<_>>()?;
         Ok(())
     }
 
