@@ -452,3 +452,31 @@ async fn a_credential_is_renewed_and_an_expired_one_can_be_replaced() {
     until(async || is_accepted(&b.credential().await).await).await;
     assert!(client.find::<Secret>("kube-system", &name).await.unwrap().is_none());
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_ignores_forged_cluster_info_and_still_follows_a_ca_rotation() {
+    use apiserver::pki::Authority;
+
+    let (hub, b) = (Cluster::hub().await, Cluster::start("10.202.0.0/16").await);
+    let (client, pki) = (hub.server.client(), hub.server.pki());
+    let forge = async |field: &str, value: Value| {
+        let stored: ConfigMap = client.get("kube-public", "cluster-info").await.unwrap();
+        let mut settings: Value = serde_json::from_str(&stored.data.unwrap()["settings"]).unwrap();
+        settings[field] = value;
+        let patch = json!({"data": {"settings": settings.to_string()}});
+        client.merge::<ConfigMap>("kube-public", "cluster-info", &patch).await.unwrap();
+    };
+    let access = async || b.membership().await.unwrap()["hub"].clone();
+    forge("ca", json!([pki.ca(), b.server.pki().ca()].concat())).await;
+    b.join("b", &hub, hub.token().await).await.unwrap();
+    assert_eq!(access().await["ca"], pki.ca());
+
+    forge("servers", json!([b.server.address()])).await;
+    let (next, cross) = Authority::from_pem(pki.ca(), pki.ca_key()).unwrap().successor("next").unwrap();
+    let both = [pki.ca(), next.certificate()].concat();
+    let metadata = json!({"namespace": "kube-system", "name": "kontiki-cluster-ca"});
+    let announcement = json!({"metadata": metadata, "data": {"ca.crt": both, "cross.crt": cross}});
+    client.create::<ConfigMap>(&serde_json::from_value(announcement).unwrap()).await.unwrap();
+    until(async || access().await["ca"] == both).await;
+    assert_eq!(access().await["servers"], json!([hub.server.url()]));
+}
