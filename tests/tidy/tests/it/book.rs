@@ -101,3 +101,14 @@ fn every_page_is_a_chapter() {
         );
     }
 }
+
+#[test]
+fn every_row_of_protected_data_is_documented() {
+    let read = |path: &str| fs::read_to_string(root().join(path)).expect("the file is readable");
+    let (table, page) = (read("control-plane/api/src/protected/table.rs"), read("docs/security.md"));
+    let ids: Vec<&str> = table.split("row(\"").skip(1).filter_map(|rest| rest.split('"').next()).collect();
+    assert!(!ids.is_empty());
+    for id in ids {
+        assert!(page.contains(&format!("`{id}`")), "docs/security.md lacks the row {id}");
+    }
+}
