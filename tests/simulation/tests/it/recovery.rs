@@ -46,11 +46,13 @@ mod extended {
         assert!(printed.contains("servers replaced"), "{printed}");
     }
 
+    // Any change to the cluster shifts the seeds. These operations keep each search short even then.
     bugs! {
-        simulation_tests::RECOVERY_BUGS, 200;
-        a_lost_store_founds_an_empty_cluster: R1 from 0 with "--recovery",
-        a_restore_erases_an_undeleted_volume: R2 from 0 with "--recovery --operations delete-set,backup,undelete,restore --steps 6",
-        a_stale_order_erases_an_undeleted_volume: R3 from 0 with "--recovery",
-        a_rollback_deletes_claims: R4 from 0 with "--recovery",
+        simulation_tests::RECOVERY_BUGS, 32;
+        a_lost_store_founds_an_empty_cluster: R1 from 0 with "--recovery --steps 4 --operations write,scale,lose-server-disk",
+        a_restore_erases_an_undeleted_volume: R2 from 1 with "--recovery --in-order --operations delete-set,backup,undelete,restore",
+        a_stale_order_erases_an_undeleted_volume: R3 from 1 with "--recovery --in-order --operations \
+            delete-namespace,node-outage,delete-volume,delete-volume,undelete-volume,undelete-volume,undelete,delete-set,delete-set",
+        a_rollback_deletes_claims: R4 from 1 with "--recovery --operations scale,rollback",
     }
 }
