@@ -137,7 +137,7 @@ pub fn forbidding_row(
     [old, new].into_iter().flatten().find_map(|object| {
         let row = row_of(group, resource, object)?;
         let is_allowed = row.is_writer(requester, meta::name(object))
-            || old.is_some_and(|old| row.is_harmless(old, new) || is_cleanup(requester, old, new));
+            || old.is_some_and(|old| row.is_harmless(requester, old, new) || is_cleanup(requester, old, new));
         (!is_allowed).then_some(row)
     })
 }
@@ -167,13 +167,15 @@ impl Row {
             || requester.may(verb, group, resource, self.id)
     }
 
-    /// A storage version migration rewrites every object as it is.
-    fn is_harmless(&self, old: &Value, new: Option<&Value>) -> bool {
+    /// A storage version migration rewrites every object as it is. Other users must not: a change of `managedFields` alone creates a
+    /// revision, which makes the writers' updates conflict and keeps the Lease of a dead leader from expiring.
+    fn is_harmless(&self, requester: &dyn Requester, old: &Value, new: Option<&Value>) -> bool {
         if self.is_republished {
             let fields = ["data", "binaryData", "immutable"];
             return new.is_none_or(|new| fields.into_iter().all(|field| old[field] == new[field]));
         }
-        new.is_some_and(|new| differs_only_in(&["managedFields"], old, new))
+        Writer::Controller("storage-version-migrator-controller").includes(requester, "")
+            && new.is_some_and(|new| differs_only_in(&["managedFields"], old, new))
     }
 }
 

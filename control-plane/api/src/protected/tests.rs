@@ -3,6 +3,7 @@ use serde_json::json;
 use super::*;
 
 const ADD_ON: &str = "system:serviceaccount:kube-system:add-on";
+const MIGRATOR: &str = "system:serviceaccount:kube-system:storage-version-migrator-controller";
 const COLLECTOR: &str = "system:serviceaccount:kube-system:generic-garbage-collector";
 
 /// A user whose name is also their only permission.
@@ -48,11 +49,14 @@ fn each_object_is_accepted_by_its_own_row_alone() {
 }
 
 #[test]
-fn other_users_can_only_rewrite_an_object_unchanged() {
+fn other_users_cannot_write_and_the_migrator_can_only_rewrite() {
     for row in TABLE.iter().filter(|row| !row.writers.contains(&Writer::Authorized)) {
         let old = example(row);
         let update = |patch| allows(ADD_ON, row, Some(&old), Some(&patched(&old, &patch)));
-        assert!(update(json!({"metadata": {"managedFields": []}})), "{}", row.id);
+        let migrate = |patch| allows(MIGRATOR, row, Some(&old), Some(&patched(&old, &patch)));
+        let rewrite = json!({"metadata": {"managedFields": []}});
+        assert!(migrate(rewrite.clone()) && !migrate(json!({"data": {"a": "b"}})), "{}", row.id);
+        assert_eq!(update(rewrite), row.is_republished, "{}", row.id);
         assert!(!allows(ADD_ON, row, None, Some(&old)), "{}", row.id);
         assert!(!update(json!({"data": {"a": "b"}})) && !update(json!({"immutable": true})), "{}", row.id);
         assert_eq!(update(json!({"metadata": {"ownerReferences": [{}]}})), row.is_republished, "{}", row.id);

@@ -216,7 +216,7 @@ async fn a_projection_stays_in_its_volume_and_asks_for_a_lifetime_that_signers_g
 #[tokio::test]
 async fn a_migration_needs_no_right_to_revoke_certificates_or_to_delete_nodes() {
     let world = world().await;
-    let migrator = Caller { user: "migrator".into(), ..Caller::default() };
+    let migrator = Caller::new("system:serviceaccount:kube-system:storage-version-migrator-controller", &[]);
     for (namespace, name) in
         [(api::revocation::NAMESPACE, api::revocation::NAME), (api::identity::LEFT_NAMESPACE, "n")]
     {
