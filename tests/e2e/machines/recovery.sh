@@ -93,14 +93,18 @@ install_cluster() {
 
 # ---- Invariants
 
-# NAME: idempotent, so that it can be retried.
-write_secret() { k apply --server-side --filename - <<<"{apiVersion: v1, kind: Secret, metadata: {name: $1}, stringData: {value: $1}}"; }
+# NAME
+write_secret() {
+	echo "{apiVersion: v1, kind: Secret, metadata: {name: $1}, stringData: {value: $1}}" >"$MACHINES/shared/secret.yaml"
+	await "a Secret is written" k apply --server-side --validate=false --filename /shared/secret.yaml
+	secrets+=("$1")
+}
 
 write_data() {
 	local name row=row-${#files[@]}
-	await "a Secret is written" write_secret "$row"
+	write_secret "$row"
 	for name in "${nodes[@]}"; do await "a file is written on $name" k exec --namespace shop "$name-0" -- touch "/data/$row"; done
-	secrets+=("$row") files+=("$row")
+	files+=("$row")
 }
 
 # SERVER: a write that any machine accepts must be visible through this server. Only `member` is meant to be another cluster.

@@ -161,16 +161,18 @@ lose_store() {
 
 revert_disk() {
 	local name
-	pick name s1 s2
+	pick name "${servers[@]}"
 	revert_after "$name" rotate_key
 	"$machine" start "$name"
 }
 
 miss_ca_rotation() {
-	local name
-	pick name s2 s1
-	revert_after "$name" as_operator s3 'sudo kontiki rotate ca'
-	rejoin_old_server "$name" s3
+	local name healthy
+	pick name s3 s1 s2
+	healthy=$(other_than "$name")
+	revert_after "$name" as_operator "$healthy" 'sudo kontiki rotate ca'
+	await "$name has left" as_operator "$healthy" "sudo kontiki leave --server $name"
+	rejoin_old_server "$name" "$healthy"
 	back_up
 }
 
@@ -234,7 +236,7 @@ revert_after() {
 	"$machine" copy "$1" snapshot
 	"$machine" start "$1"
 	"${@:2}"
-	write_data
+	write_secret "reverted-${#files[@]}"
 	"$machine" cut "$1"
 	"$machine" copy snapshot "$1"
 	"$machine" destroy snapshot
