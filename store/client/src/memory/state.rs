@@ -87,6 +87,11 @@ impl State {
                 backlog.push_back(WatchMessage::Changes { revision: Revision(revision), changes });
             }
         }
+        let is_at_newest =
+            matches!(backlog.back(), Some(WatchMessage::Changes { revision, .. }) if *revision == newest);
+        if watch.progress && watch.start <= newest && !is_at_newest {
+            backlog.push_back(WatchMessage::Progress { revision: newest });
+        }
         let (watcher, stream) = Watcher::new(watch, backlog);
         self.watchers.push(watcher);
         stream
