@@ -75,9 +75,6 @@ pub(crate) async fn start(mut plan: Plan) -> Result<ControlPlane, Error> {
     let mut backups = None;
     if let Some(store) = &on_disk {
         let dialer = plan.host.as_ref().map(Host::dialer);
-        if matches!(plan.start, Start::Resume(_)) {
-            backup::fence::wait_for_members(store).await;
-        }
         Box::pin(backup::fence::check(&this, store, dialer.clone())).await?;
         let watching = backup::fence::watch(this.clone(), store.clone(), dialer, stop.clone());
         tasks.spawn("the check for a restored cluster", watching.map_err(Error::from).boxed());

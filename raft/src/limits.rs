@@ -190,6 +190,9 @@ pub(crate) const STOP_MAX: Duration = Duration::from_secs(10);
 /// A read that takes no bound: the caller limited the number of entries.
 pub(crate) const READ_UNBOUNDED: usize = usize::MAX;
 
+/// How long a start waits for the first status. The limit lets a member start although its disk stalls.
+pub(crate) const FIRST_STATUS_MAX: Duration = Duration::from_secs(5);
+
 /// Members, removed ones included, whose incarnation is remembered. Beyond it no new one is. A group that
 /// replaces a member every day gets there in a decade.
 pub(crate) const INCARNATIONS_MAX: usize = 4096;

@@ -10,7 +10,7 @@ use std::{fs, path::Path, time::Duration};
 use client::error::chain;
 use proto::etcd::etcdserverpb::ResponseHeader;
 use store::backup::restore::BUMP_DEFAULT;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
@@ -23,8 +23,6 @@ const MARKER: &str = "store/superseded";
 const INTERVAL: Duration = Duration::from_secs(5);
 /// How long a member has to answer. A member whose machine is off delays the start of the others by this.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long Raft has to publish the members in its log. A server that was interrupted while joining has none.
-const MEMBERS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The cluster was restored without this server.
 #[derive(Debug, thiserror::Error)]
@@ -42,16 +40,6 @@ pub fn check_marker(data_dir: &Path) -> Result<(), Superseded> {
         Ok(by) => Err(Superseded { by }),
         Err(_) => Ok(()),
     }
-}
-
-/// Must precede the first [`check`] of a server with data. Raft reports no members until its task has run, so the check would pass.
-pub async fn wait_for_members(store: &store::Handle) {
-    let published = async {
-        while store.raft().status().members.is_empty() {
-            sleep(Duration::from_millis(1)).await;
-        }
-    };
-    _ = timeout(MEMBERS_TIMEOUT, published).await;
 }
 
 /// Asks the other members, again and again until `stop`.

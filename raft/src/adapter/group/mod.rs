@@ -82,6 +82,9 @@ impl Group {
             let failed = failure.check().err();
             failed.unwrap_or_else(|| Error::broken("starting the group", error.to_string()))
         })?;
+        // openraft reports no members until its task has started, and the checks for reverted and superseded
+        // members rely on them. If the task fails instead, `Node::run` reports it.
+        _ = tokio::time::timeout(limits::FIRST_STATUS_MAX, raft.with_raft_state(|_| ())).await;
         let consensus = Consensus {
             id: options.id,
             metrics: raft.metrics(),
