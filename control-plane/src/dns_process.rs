@@ -18,7 +18,7 @@ use std::{
     os::{
         fd::{AsFd, AsRawFd, OwnedFd},
         unix::{
-            fs::{DirBuilderExt, MetadataExt},
+            fs::{DirBuilderExt, MetadataExt, PermissionsExt},
             net::{UnixListener, UnixStream},
         },
     },
@@ -232,7 +232,9 @@ impl Child {
                 .position(|one: &Sockets| one.udp.local_addr().is_ok_and(|has| has == address));
             sockets.push(at.map_or_else(|| bind(address), |at| Ok(inherited.swap_remove(at)))?);
         }
-        let successors = UnixListener::bind(format!("{}.sock", std::process::id()))?;
+        let socket = format!("{}.sock", std::process::id());
+        let successors = UnixListener::bind(&socket)?;
+        fs::set_permissions(socket, fs::Permissions::from_mode(0o600))?;
         std::env::set_current_dir("/")?;
         let maximum = process::getrlimit(Resource::Nofile).maximum;
         process::setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
