@@ -140,13 +140,21 @@ func (t tour) kindsAreFoundByDiscovery() {
 	expect("the metadata alone", partial.Items[0].UID, whole.GetUID())
 }
 
+// uninterruptedLock completes a renewal that is in flight when the leader resigns. If the server applies a canceled
+// renewal, client-go releases the Lease with a stale resourceVersion and does not retry.
+type uninterruptedLock struct{ resourcelock.Interface }
+
+func (l uninterruptedLock) Update(ctx context.Context, record resourcelock.LeaderElectionRecord) error {
+	return l.Interface.Update(context.WithoutCancel(ctx), record)
+}
+
 func (t tour) aLeaderHandsOver() {
 	leaders := make(chan string, 2)
 	campaign := func(identity string) context.CancelFunc {
 		running, resign := context.WithCancel(t)
 		lock := must(resourcelock.New(resourcelock.LeasesResourceLock, namespace, "leader", nil, t.client.CoordinationV1(), resourcelock.ResourceLockConfig{Identity: identity}))
 		go leaderelection.RunOrDie(running, leaderelection.LeaderElectionConfig{
-			Lock: lock, LeaseDuration: time.Hour, RenewDeadline: time.Minute, RetryPeriod: 100 * time.Millisecond, ReleaseOnCancel: true,
+			Lock: uninterruptedLock{lock}, LeaseDuration: time.Hour, RenewDeadline: time.Minute, RetryPeriod: 100 * time.Millisecond, ReleaseOnCancel: true,
 			Callbacks: leaderelection.LeaderCallbacks{OnStartedLeading: func(context.Context) { leaders <- identity }, OnStoppedLeading: func() {}},
 		})
 		return resign
