@@ -13,7 +13,7 @@ use std::{
     fs, io,
     os::{
         fd::AsFd,
-        unix::fs::{MetadataExt, symlink},
+        unix::fs::{DirBuilderExt, MetadataExt, symlink},
     },
     path::{Component, Path, PathBuf},
     sync::Arc,
@@ -71,17 +71,35 @@ pub fn publish_root(options: &Options, host_root: &Path) -> io::Result<()> {
 pub fn publish_logs(options: &Options, host_root: &Path) -> io::Result<()> {
     let mut mounts = log_mounts(options, host_root).to_vec();
     mounts.retain(|(ours, place)| !is_same(ours, place));
-    for (_, place) in &mounts {
-        // What is mounted there was deleted without a clean-up.
+    let _locks = mounts.iter().map(|(_, place)| reserve(place)).collect::<io::Result<Vec<_>>>()?;
+    mounts.iter().try_for_each(|(ours, place)| Linux.bind(fs::File::open(ours)?.as_fd(), place))
+}
+
+/// Returns the lock on an empty mount point. Without it, agents that start together would mount their logs on top of each other.
+fn reserve(place: &Path) -> io::Result<fs::File> {
+    let lock = || {
+        let dir = fs::File::open(place)?;
+        match dir.try_lock() {
+            Err(fs::TryLockError::WouldBlock) => Err(in_use(place)),
+            // Some network filesystems cannot lock a directory.
+            Ok(()) | Err(fs::TryLockError::Error(_)) => Ok(dir),
+        }
+    };
+    fs::create_dir_all(place.parent().unwrap_or(place))?;
+    // Other users must not be able to take the lock. The mount hides this mode.
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(place)?;
+    let mut dir = lock()?;
+    // The mounted directory was deleted without a clean-up.
+    if dir.metadata()?.nlink() == 0 {
         if Linux.is_mount_point(place)? && fs::metadata(place)?.nlink() == 0 {
             Linux.unmount(place)?;
         }
-        fs::create_dir_all(place)?;
-        if Linux.is_mount_point(place)? || fs::read_dir(place)?.next().is_some() {
-            return Err(in_use(place));
-        }
+        dir = lock()?;
     }
-    mounts.iter().try_for_each(|(ours, place)| Linux.bind(fs::File::open(ours)?.as_fd(), place))
+    if Linux.is_mount_point(place)? || fs::read_dir(place)?.next().is_some() {
+        return Err(in_use(place));
+    }
+    Ok(dir)
 }
 
 /// Removes what this node has published, and nothing of another.
@@ -90,7 +108,8 @@ pub fn withdraw(options: &Options) -> io::Result<()> {
     for (ours, place) in log_mounts(options, host_root) {
         if is_same(&ours, &place) && Linux.is_mount_point(&place)? {
             Linux.unmount(&place)?;
-            fs::remove_dir(&place)?;
+            // Another node may already have taken the mount point.
+            let _ = fs::remove_dir(&place);
         }
     }
     let place = on_host(host_root, KUBELET);
@@ -169,17 +188,27 @@ mod tests {
         }
     }
 
+    fn node(host: &Path, name: &str) -> Options {
+        let options =
+            Options { root_dir: host.join(name), host_root: Some(host.into()), ..Options::default() };
+        fs::create_dir_all(options.log_root().join(name)).unwrap();
+        fs::create_dir_all(options.log_links_dir()).unwrap();
+        options
+    }
+
+    #[test]
+    fn a_mount_point_that_another_agent_is_about_to_use_is_refused() {
+        let host = tempfile::tempdir().unwrap();
+        let _other = reserve(&host.path().join("var/log/pods")).unwrap();
+        let refused = publish_logs(&node(host.path(), "second"), host.path()).unwrap_err();
+        assert_eq!(refused.kind(), io::ErrorKind::AlreadyExists);
+    }
+
     #[test]
     fn the_first_node_of_a_machine_has_the_paths_until_it_is_gone() {
         let dir = tempfile::tempdir().unwrap();
         let host = dir.path();
-        let [first, second] = ["first", "second"].map(|name| {
-            let options =
-                Options { root_dir: host.join(name), host_root: Some(host.into()), ..Options::default() };
-            fs::create_dir_all(options.log_root().join(name)).unwrap();
-            fs::create_dir_all(options.log_links_dir()).unwrap();
-            options
-        });
+        let [first, second] = ["first", "second"].map(|name| node(host, name));
         let link = host.join("var/lib/kubelet");
         for _restart in 0..2 {
             publish_root(&first, host).unwrap();
