@@ -1,7 +1,8 @@
 //! The past as the layers above the store read it: [`Past`].
 
 use async_trait::async_trait;
-use store_client::past::{ChangePage, Changes, Oldest, Past};
+use bytes::Bytes;
+use store_client::past::{ChangePage, Changes, Floors, Oldest, Past};
 use store_client::{Error, KeyRange, Range, RangeResult, Revision, validate};
 
 use crate::member::Handle;
@@ -14,6 +15,10 @@ impl Past for Handle {
             range.limit = usize::MAX;
         }
         self.catch_up_to(range.revision).await?;
+        let oldest = self.oldest_readable(&range.keys).all;
+        if (1..oldest.0).contains(&range.revision.0) {
+            return Err(Error::Compacted { oldest });
+        }
         let (machine, caller) = (self.machine().clone(), self.caller().clone());
         if range.count_only {
             return self.run_large_read(move |taken| machine.past_range(&caller, &range, taken)).await;
@@ -22,7 +27,7 @@ impl Past for Handle {
     }
 
     async fn oldest(&self, keys: KeyRange) -> Result<Oldest, Error> {
-        Ok(self.machine().oldest_of(&keys))
+        Ok(self.oldest_readable(&keys))
     }
 
     async fn revision_at(&self, unix_us: u64) -> Result<Option<Revision>, Error> {
@@ -53,6 +58,20 @@ impl Past for Handle {
 }
 
 impl Handle {
+    /// How far back a range may be read.
+    ///
+    /// Keys with a retention of zero expire at the compaction revision, which is replicated, so all members agree. Each
+    /// member removes their versions later, by its own [ages](crate::mvcc::ages), which fall behind while it is down.
+    fn oldest_readable(&self, keys: &KeyRange) -> Oldest {
+        let compacted = self.compacted_revision().0;
+        let rules = self.options().history_retention.rules.iter();
+        let floors: Floors = rules
+            .map(|rule| (Bytes::from(rule.prefix.clone()), if rule.seconds == 0 { compacted } else { 0 }))
+            .collect();
+        let (replicated, stored) = (floors.of_range(keys), self.machine().oldest_of(keys));
+        Oldest { all: replicated.all.max(stored.all), any: replicated.any.max(stored.any) }
+    }
+
     /// Waits until this member has a revision if the cluster has it; 0 stands for the newest.
     async fn catch_up_to(&self, revision: Revision) -> Result<(), Error> {
         if (1..=self.revision().0).contains(&revision.0) { Ok(()) } else { self.read_index().await }

@@ -118,6 +118,11 @@ impl Handle {
         Revision(self.shared.machine.revisions().current)
     }
 
+    /// The revision of the last compaction that this member has applied; 0 if there was none.
+    pub fn compacted_revision(&self) -> Revision {
+        Revision(self.machine().revisions().compacted)
+    }
+
     /// At which [level](crate::level) the cluster is, as far as this member has applied.
     pub fn level(&self) -> Level {
         self.shared.machine.level()

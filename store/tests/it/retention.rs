@@ -384,6 +384,35 @@ async fn a_fast_writer_loses_its_own_history_within_the_window() {
     server.stop().await.unwrap();
 }
 
+#[tokio::test]
+async fn a_retention_of_zero_ends_at_the_compaction_even_if_the_member_still_has_the_versions() {
+    let history_retention = retention(&[("", 86_400), ("brief/", 0), ("brief/kept/", 86_400)]);
+    let server = Server::start(Options { history_retention, ..quick(Options::in_memory()) }).await.unwrap();
+    let kv = server.handle();
+    let old = put(&kv, "brief/k", "old").await;
+    let new = put(&kv, "brief/k", "new").await;
+    assert_eq!(kv.page_at(at(KeyRange::prefix("brief/"), old.0)).await.unwrap().kvs[0].value, "old");
+
+    // By this member's own ages the window is not over, as on a follower that was down while the leader counted.
+    kv.compact(new).await.unwrap();
+    for (prefix, is_expired) in
+        [("brief/k/", true), ("brief/", true), ("", true), ("brief/kept/", false), ("c", false)]
+    {
+        let keys = KeyRange::prefix(prefix);
+        let floor = if is_expired { new } else { Revision(1) };
+        assert_eq!(kv.oldest(keys.clone()).await.unwrap().all, floor, "{prefix}");
+        match kv.page_at(at(keys, old.0)).await {
+            Err(Error::Compacted { oldest }) => assert!(is_expired && oldest == new, "{prefix}"),
+            other => assert!(!is_expired && other.is_ok(), "{prefix}: {other:?}"),
+        }
+    }
+    assert_eq!(kv.oldest(KeyRange::prefix("")).await.unwrap().any, Revision(1));
+    for revision in [new.0, 0] {
+        assert_eq!(kv.page_at(at(KeyRange::prefix("brief/"), revision)).await.unwrap().kvs[0].value, "new");
+    }
+    server.stop().await.unwrap();
+}
+
 async fn put_by_ann(kv: &Handle, key: &'static str, value: &'static str) -> Revision {
     let author = Author { unix_us: 1, name: "ann".into() };
     kv.txn_by(of(vec![Op::put(key, value)]), author).await.unwrap().revision
