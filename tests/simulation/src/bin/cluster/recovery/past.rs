@@ -94,11 +94,19 @@ impl Recovery {
     /// Runs a command after its dry run. Returns `None` if it is refused.
     fn rehearse_and_run(&mut self, path: &str) -> Result<Option<Report>> {
         let volumes = items(self.get(&collection(VOLUMES))?);
+        let compacted = self.compacted_revision();
         let Some(plan) = self.report(&format!("{path}&dryRun=true"))? else { return Ok(None) };
         let report = self.report(path)?;
         let (planned, done) = (summary(&plan), report.as_ref().map(summary));
         if Some(&planned) == done.as_ref() {
             self.cluster.coverage.hit("dry runs that matched");
+            return Ok(report);
+        }
+        // A compaction creates no revision, but it ends the retention of Secrets.
+        if (compacted..self.compacted_revision()).contains(&plan.revision)
+            && done == Some(with_expired_secrets(&planned))
+        {
+            self.cluster.coverage.hit("dry runs overtaken by a compaction");
             return Ok(report);
         }
         // Controllers keep working, and a grace period may end at any time.
@@ -109,6 +117,12 @@ impl Recovery {
         self.cluster.coverage.hit("dry runs overtaken by a write");
         expect(is_overtaken, "dry-run", || format!("{path} planned {planned:?}, but did {done:?}"))?;
         Ok(report)
+    }
+
+    /// The latest compaction that any member has applied.
+    fn compacted_revision(&self) -> i64 {
+        let stores = self.members.iter().filter_map(|server| self.cluster.servers[*server].store());
+        stores.map(|store| store.compacted_revision().0).max().unwrap_or(0)
     }
 
     fn report(&mut self, path: &str) -> Result<Option<Report>> {
@@ -133,4 +147,10 @@ fn summary(report: &Report) -> BTreeSet<String> {
         .then(|| format!("{action:?} {}/{}{outcome}", object.resource, object.name))
     };
     report.steps.iter().filter_map(line).collect()
+}
+
+/// The [`summary`] of the same plan after the history of Secrets has expired.
+fn with_expired_secrets(planned: &BTreeSet<String>) -> BTreeSet<String> {
+    let others = planned.iter().filter(|line| !line.contains(&format!(" {SECRETS}/")));
+    others.cloned().chain([format!("Skip {SECRETS}/ (incomplete)")]).collect()
 }
