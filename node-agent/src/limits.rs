@@ -215,6 +215,11 @@ pub const NODE_IMAGE_NAMES_MAX: usize = 5;
 
 /// Connections of the agent's server at once: more than the 640 streams that each of five API servers admits for its users.
 pub const SERVER_CONNECTIONS_MAX: usize = 4096;
+/// How many of them may be without an authorized client certificate. One address gets 768, so that an API server can open all its
+/// streams at once.
+pub const SERVER_UNVERIFIED_CONNECTIONS_MAX: usize = SERVER_CONNECTIONS_MAX / 2;
+/// Bytes of a request head on such a connection: enough for any bearer token.
+pub const SERVER_UNVERIFIED_HEAD_BYTES_MAX: usize = 64 * 1024;
 /// Time for a TLS handshake.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time to reach the runtime's streaming server.

@@ -35,6 +35,7 @@ fn main() -> ExitCode {
     }
     Stage::play("agent", async |stage| {
         a_node_becomes_ready(stage).await;
+        Box::pin(one_anonymous_client_cannot_take_all_connections(stage)).await;
         a_pod_serves(stage).await;
         logs_and_exec_reach_it(stage).await;
         a_crash_is_restarted(stage).await;
@@ -154,6 +155,13 @@ async fn logs_and_exec_reach_it(stage: &mut Stage) {
     assert!(summary["pods"][0]["memory"]["workingSetBytes"].as_u64().unwrap() > 0);
     assert_eq!(stage.fetch_anonymously("/pods").await, 401);
     each_metric_is_on_its_page_and_no_other(stage).await;
+}
+
+async fn one_anonymous_client_cannot_take_all_connections(stage: &Stage) {
+    assert_eq!(stage.hold_connections(false, 800).await.len(), 800, "the API server is not limited");
+    let held = stage.hold_connections(true, 1000).await;
+    assert!((640..1000).contains(&held.len()), "{} connections", held.len());
+    assert_eq!(stage.fetch("/pods", &[]).await.0, 200);
 }
 
 async fn each_metric_is_on_its_page_and_no_other(stage: &Stage) {

@@ -26,6 +26,7 @@ mod tls;
 use std::{net::SocketAddr, sync::Arc};
 
 use client::Informer;
+use fair_share::{Budget, Permit, Tenant};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use k8s_openapi::api::core::v1::Pod;
@@ -73,16 +74,21 @@ impl Server {
         let tasks = TaskTracker::new();
         let routes = Arc::new(Routes::new(shared, pods, tasks.clone(), shutdown.clone()));
         let slots = Arc::new(Semaphore::new(limits::SERVER_CONNECTIONS_MAX));
+        let unverified = Budget::fair(limits::SERVER_UNVERIFIED_CONNECTIONS_MAX);
         let identity = Arc::new(self.identity);
         let accept = async {
             loop {
                 let Ok(permit) = Arc::clone(&slots).acquire_owned().await else { return };
                 match listener.accept().await {
                     Ok((stream, peer)) => {
+                        let Some(share) = unverified.try_acquire(&Tenant::Address(peer.ip())) else {
+                            debug!(%peer, "the client has too many unverified connections");
+                            continue;
+                        };
                         let (identity, routes, token) =
                             (Arc::clone(&identity), Arc::clone(&routes), shutdown.clone());
                         tasks.spawn(async move {
-                            token.run_until_cancelled(serve(stream, peer, &identity, routes)).await;
+                            token.run_until_cancelled(serve(stream, peer, share, &identity, routes)).await;
                             drop(permit);
                         });
                     }
@@ -99,7 +105,8 @@ impl Server {
     }
 }
 
-async fn serve(stream: TcpStream, peer: SocketAddr, identity: &Identity, routes: Arc<Routes>) {
+/// `share` counts the connection against its address until the peer presents an authorized certificate.
+async fn serve(stream: TcpStream, peer: SocketAddr, share: Permit, identity: &Identity, routes: Arc<Routes>) {
     // Without it small frames of interactive sessions would wait for one another.
     if let Err(e) = stream.set_nodelay(true) {
         debug!(%peer, error = %e, "no-delay is refused");
@@ -125,6 +132,11 @@ async fn serve(stream: TcpStream, peer: SocketAddr, identity: &Identity, routes:
     });
     // With a timer there is a limit to how long a request may take to come.
     let mut builder = hyper::server::conn::http1::Builder::new();
+    if stays {
+        drop(share);
+    } else {
+        builder.max_buf_size(limits::SERVER_UNVERIFIED_HEAD_BYTES_MAX);
+    }
     let connection =
         builder.timer(TokioTimer::new()).keep_alive(stays).serve_connection(TokioIo::new(stream), service);
     if let Err(e) = connection.with_upgrades().await {

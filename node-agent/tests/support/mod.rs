@@ -212,6 +212,30 @@ impl Stage {
         exchange(self.connect(&self.anonymous_tls).await, path, &[]).await.0
     }
 
+    /// Opens idle connections from a second address, until the agent refuses one or `count` are open.
+    pub async fn hold_connections(
+        &self,
+        is_anonymous: bool,
+        count: usize,
+    ) -> Vec<tokio_rustls::client::TlsStream<TcpStream>> {
+        let files = rustix::process::Resource::Nofile;
+        let maximum = rustix::process::getrlimit(files).maximum;
+        rustix::process::setrlimit(files, rustix::process::Rlimit { current: maximum, maximum }).unwrap();
+        let tls = if is_anonymous { &self.anonymous_tls } else { &self.client_tls };
+        let connector = tokio_rustls::TlsConnector::from(Arc::clone(tls));
+        let port = self.agent.as_ref().unwrap().handle.server_port();
+        let mut held = Vec::new();
+        while held.len() < count {
+            let socket = tokio::net::TcpSocket::new_v4().unwrap();
+            socket.bind(([127, 0, 0, 2], 0).into()).unwrap();
+            let stream = socket.connect(([127, 0, 0, 1], port).into()).await.unwrap();
+            let name = ServerName::try_from("127.0.0.1").unwrap();
+            let Ok(stream) = connector.connect(name, stream).await else { break };
+            held.push(stream);
+        }
+        held
+    }
+
     async fn connect(&self, tls: &Arc<rustls::ClientConfig>) -> tokio_rustls::client::TlsStream<TcpStream> {
         let port = self.agent.as_ref().unwrap().handle.server_port();
         let stream = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
