@@ -126,6 +126,7 @@ pub fn parse_pair(text: &str) -> anyhow::Result<(String, String)> {
 impl Agent {
     pub fn run(self) -> anyhow::Result<()> {
         program::start_log();
+        program::raise_agent_file_limit();
         let (clean_up, invitation) = (self.clean_up, self.join.invitation()?);
         let mut options = self.options()?;
         let data_dir = options.data_dir.clone();

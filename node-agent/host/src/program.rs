@@ -133,6 +133,18 @@ pub fn raise_file_limit() -> Option<u64> {
     getrlimit(Resource::Nofile).current
 }
 
+/// Raises a node agent's limit of open files to that of `kontiki.service`. Containers inherit the limit, and some programs allocate
+/// memory for every possible descriptor, so it is not raised to the maximum.
+pub fn raise_agent_file_limit() {
+    // If this fails, the agent works for fewer clients.
+    let _ = setrlimit(Resource::Nofile, agent_file_limit(getrlimit(Resource::Nofile)));
+}
+
+fn agent_file_limit(Rlimit { current, maximum }: Rlimit) -> Rlimit {
+    const FILES: u64 = 65_536;
+    Rlimit { current: current.map(|files| files.max(FILES).min(maximum.unwrap_or(u64::MAX))), maximum }
+}
+
 /// A token that ends at SIGINT or SIGTERM.
 pub fn until_asked_to_stop() -> Result<CancellationToken, Error> {
     store::until_asked_to_stop().map_err(Error::Runtime)
@@ -143,6 +155,16 @@ mod tests {
     use tracing::Level;
 
     use super::*;
+
+    #[test]
+    fn containers_do_not_inherit_the_maximum_file_limit() {
+        for (soft, hard, expected) in
+            [(1024, 1 << 30, 65_536), (1024, 4096, 4096), (100_000, 1 << 20, 100_000)]
+        {
+            let raised = agent_file_limit(Rlimit { current: Some(soft), maximum: Some(hard) });
+            assert_eq!((raised.current, raised.maximum), (Some(expected), Some(hard)));
+        }
+    }
 
     #[test]
     fn queries_are_logged_only_for_who_asks_for_them() {
