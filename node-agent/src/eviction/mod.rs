@@ -131,11 +131,12 @@ impl Watchdog {
         let mut crossed =
             [signal::crossed(&self.thresholds, &observed), self.soft.observe(&observed, now)].concat();
         // Retained logs go first, unless a pod uses more: a pod that fills the disk must not erase the logs of other tenants.
-        let mut largest_pod_bytes = 0;
+        let mut disk_candidates = None;
         if self.shared.log_archive.is_some() && self.concerns_logs(&crossed, image_fs.as_deref()) {
-            let candidates = self.candidates(true).await;
-            largest_pod_bytes = candidates.iter().map(|one| one.usage.disk_bytes).max().unwrap_or(0);
+            disk_candidates = Some(self.candidates(true).await);
         }
+        let largest_pod_bytes =
+            disk_candidates.iter().flatten().map(|one| one.usage.disk_bytes).max().unwrap_or(0);
         while self.concerns_logs(&crossed, image_fs.as_deref())
             && log_archive::shrink(&self.shared, largest_pod_bytes).await
         {
@@ -154,8 +155,15 @@ impl Watchdog {
             observed = self.measure(image_fs.as_deref());
             self.soft.observe(&observed, now);
             (threshold, grace_s) = self.most_urgent(&observed, now)?;
+            // Removing images can take long enough for the ranking to change.
+            disk_candidates = None;
         }
-        self.evict(&threshold, &observed, grace_s).await
+        let is_disk = threshold.signal.pressure() == Pressure::Disk;
+        let candidates = match disk_candidates.filter(|_| is_disk) {
+            Some(candidates) => candidates,
+            None => self.candidates(is_disk).await,
+        };
+        self.evict(candidates, &threshold, &observed, grace_s).await
     }
 
     /// Whether one of these thresholds is about the disk that has the logs.
@@ -259,10 +267,15 @@ impl Watchdog {
         pods.into_iter().map(candidate).collect()
     }
 
-    async fn evict(&self, threshold: &Threshold, observed: &Observations, grace_s: i64) -> Option<Evicted> {
+    async fn evict(
+        &self,
+        candidates: Vec<Candidate>,
+        threshold: &Threshold,
+        observed: &Observations,
+        grace_s: i64,
+    ) -> Option<Evicted> {
         let signal = threshold.signal;
         let is_disk = signal.pressure() == Pressure::Disk;
-        let candidates = self.candidates(is_disk).await;
         if is_disk && !self.has_workers {
             self.remove_without_api(&candidates, signal, observed).await;
             return None;
