@@ -255,10 +255,15 @@ pub fn rebinding(claim: &Value, volume: Option<&Value>, namespace: Option<&Value
         return Rebinding::Impossible;
     }
     let made = |object: &Value| object["metadata"]["creationTimestamp"].as_str().map(str::to_owned);
-    let waits = meta::annotation(volume, "pv.kubernetes.io/provisioned-by") == Some("kontiki.io/local")
+    let waits = is_local_volume(volume)
         && volume["spec"]["persistentVolumeReclaimPolicy"] == "Delete"
         && namespace.is_some_and(|namespace| made(namespace) <= made(volume));
     if waits || reference["uid"].is_null() { Rebinding::Automatic } else { Rebinding::ByCaller }
+}
+
+/// Whether the built-in provisioner manages a PersistentVolume.
+pub fn is_local_volume(volume: &Value) -> bool {
+    meta::annotation(volume, "pv.kubernetes.io/provisioned-by") == Some("kontiki.io/local")
 }
 
 /// A claim without what controllers write to bind it.

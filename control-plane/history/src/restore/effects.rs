@@ -129,14 +129,17 @@ fn review_autoscaler<'a>(
 }
 
 fn review_volume(task: &mut Task<'_>, then: &Value, now: Option<&Value>) {
-    let is_retained =
-        now.is_some_and(|now| now["spec"][RECLAIM] == "Retain" && now["status"]["phase"] != "Bound");
-    if is_retained && then["spec"][RECLAIM] != "Retain" {
+    let is_at_risk = match now {
+        Some(now) => now["spec"][RECLAIM] == "Retain" && now["status"]["phase"] != "Bound",
+        // Without its claim, a recreated volume is released at once. Only local volumes then wait before they are erased.
+        None => then["spec"]["claimRef"]["uid"].is_string() && !content::is_local_volume(then),
+    };
+    if is_at_risk && then["spec"][RECLAIM] != "Retain" {
         let mut volume = then.clone();
         volume["spec"][RECLAIM] = "Retain".into();
         task.amend(
             volume,
-            "its reclaim policy stays Retain: it is not bound, so the earlier policy would erase its data",
+            "its reclaim policy is Retain: it is not bound, so the earlier policy could erase its data",
         );
     }
 }

@@ -201,6 +201,17 @@ fn a_released_volume_stays_retained() {
 }
 
 #[test]
+fn an_undeleted_volume_is_retained_unless_it_has_a_trash() {
+    for (provisioner, expected) in [("ebs.csi.aws.com", "Create v!"), ("kontiki.io/local", "Create v")] {
+        let spec = json!({"persistentVolumeReclaimPolicy": "Delete", "claimRef": {"uid": "gone"}});
+        let mut volume = object("v", "", spec);
+        volume["metadata"]["annotations"] = json!({"pv.kubernetes.io/provisioned-by": provisioner});
+        let all = items(vec![("persistentvolumes", Some(volume), None)]);
+        assert_eq!(steps(&all, Mode::Undelete, false, "v"), [expected]);
+    }
+}
+
+#[test]
 fn a_job_runs_again_only_if_it_is_known_not_to_have_finished() {
     for (run, expected) in
         [(Run::Unfinished, "Create j"), (Run::Finished, "Skip j"), (Run::Unknown, "Skip j!")]
