@@ -105,9 +105,8 @@ pub async fn works(
     let (kernel, ours) = (Arc::clone(&shared.kernel), shared.options.volumes_dir());
     // A server that is gone makes even this wait.
     let look = move || {
-        // The disk of the local volumes may not have been mounted after a reboot.
-        let is_lost = |at: &Path| fs::read_link(at).is_ok_and(|to| to.starts_with(&ours) && !to.exists());
-        let settled = places.into_iter().filter(|(_, at)| is_settled(&*kernel, at) && !is_lost(at));
+        let settled =
+            places.into_iter().filter(|(_, at)| is_settled(&*kernel, at) && !unlink_if_lost(at, &ours));
         settled.map(|(name, _)| name).collect::<BTreeSet<_>>()
     };
     let settled = tokio::task::spawn_blocking(look).await.unwrap_or_default();
@@ -169,6 +168,18 @@ fn is_settled(kernel: &dyn Kernel, at: &Path) -> bool {
         Ok(_) => true,
         Err(_) => kernel.is_mount_point(at).unwrap_or(false),
     }
+}
+
+/// Returns whether `at` links to a local volume that is missing, as when its disk was not mounted after a reboot.
+///
+/// Without the link, [`local::open`] checks the directory that appears there later, and withdraws its report of missing data.
+fn unlink_if_lost(at: &Path, ours: &Path) -> bool {
+    let is_lost = fs::read_link(at).is_ok_and(|to| to.starts_with(ours) && !to.exists());
+    if is_lost {
+        // The pod's next attempt to mount retries this.
+        let _ = fs::remove_file(at);
+    }
+    is_lost
 }
 
 async fn find(shared: &Shared, pod: &Pod, volume: &Volume, name: &str) -> Result<PersistentVolume, Error> {
@@ -400,6 +411,19 @@ mod tests {
         fs::write(dir.path().join("new/row"), "data").unwrap();
         fs::remove_dir_all(dir.path().join("pod")).unwrap();
         assert_eq!(fs::read_to_string(dir.path().join("new/row")).unwrap(), "data");
+    }
+
+    #[test]
+    fn a_directory_that_replaces_a_lost_volume_is_checked_again() {
+        let dir = tempfile::tempdir().unwrap();
+        let (kernel, at, path) = (Fake::default(), dir.path().join("link"), dir.path().join("v"));
+        symlink(&path, &at).unwrap();
+        assert!(!unlink_if_lost(&at, Path::new("/other/volumes")));
+        assert!(unlink_if_lost(&at, dir.path()));
+        fs::create_dir(&path).unwrap();
+        assert!(!is_settled(&kernel, &at));
+        set_up(&kernel, &at, &Source::Directory { path, size_bytes: None }, None).unwrap();
+        assert!(!unlink_if_lost(&at, dir.path()) && is_settled(&kernel, &at));
     }
 
     #[test]
