@@ -178,6 +178,13 @@ pub(crate) fn volumes(agent_dir: &Path) -> Result<Vec<PathBuf>, FileError> {
     Ok(found)
 }
 
+/// Whether clearing a server's directory would delete backups.
+pub(crate) fn has_backups(server_dir: &Path) -> bool {
+    let mut entries = fs::read_dir(server_dir.join("backups")).into_iter().flatten().flatten();
+    is_claimed(server_dir, Role::Server)
+        && entries.any(|entry| backup::Entry::parse(&entry.file_name().to_string_lossy(), 0).is_some())
+}
+
 /// Fails if one of the operator's mounts would stop [`clear`]. Changes nothing, and works while pods run.
 pub(crate) fn check_mounts(config: &Config, role: Role) -> Result<(), Error> {
     let dir = files::resolve(&config.data_dir(role));

@@ -52,8 +52,13 @@ pub enum Refusal {
     )]
     LastServer,
     #[error(
+        "this server has no store, so the backups in {0}/backups may be the last copy of the cluster. `kontiki restore` needs them \
+         and {0}/pki/backup.key. To delete both, add --force"
+    )]
+    LastBackups(PathBuf),
+    #[error(
         "only {reachable} of the {others} other servers can be reached, so the cluster has no majority. Start them, or go on \
-         without them by `kontiki restore --from-survivor`. To delete this server's data, which may be the last copy, add --force"
+         without them by `kontiki restore --from-survivor`. To delete this server's data and backups, which may be the last copy, add --force"
     )]
     MajorityLost { others: usize, reachable: usize },
     #[error(
@@ -61,8 +66,8 @@ pub enum Refusal {
          others, or remove those that are lost with `kontiki leave --server NAME`"
     )]
     MajorityAtRisk { others: usize, reachable: usize },
-    #[error("this machine's server cannot leave the cluster: {}\nStart it with `systemctl start kontiki`. To delete its data anyway, \
-         which may be the last copy, add --force", chain(.0))]
+    #[error("this machine's server cannot leave the cluster: {}\nStart it with `systemctl start kontiki`. To delete its data and \
+         backups anyway, which may be the last copy, add --force", chain(.0))]
     ServerCannotLeave(QuorumError),
 }
 
@@ -126,6 +131,7 @@ pub async fn uninstall(consent: Consent, progress: &(dyn Fn(&str) + Sync)) -> Re
     let departure = if server_dir.join("store").exists() && !server_dir.join(LEFT).exists() {
         decide(quorum(&config).await, consent)?
     } else {
+        check_backups(&server_dir, consent)?;
         Departure::None
     };
     volumes_to_delete(&agent_dir, consent)?;
@@ -188,6 +194,15 @@ fn abandonment_advice(server_dir: &Path, name: &str) -> String {
     } else {
         format!("if the cluster goes on, run on another server: kontiki leave --server {name}")
     }
+}
+
+/// A server that lost its store cannot tell whether the cluster survives elsewhere.
+fn check_backups(server_dir: &Path, consent: Consent) -> Result<(), Refusal> {
+    let may_delete = consent.force || consent.delete_cluster || server_dir.join(LEFT).exists();
+    if !may_delete && data_dir::has_backups(server_dir) {
+        return Err(Refusal::LastBackups(server_dir.to_owned()));
+    }
+    Ok(())
 }
 
 /// Fails if the node has volumes and the operator has not agreed to their deletion.
@@ -333,6 +348,20 @@ mod tests {
         fs::create_dir(dir.path().join("agent/volumes/pvc-1")).unwrap();
         assert!(delete(false).unwrap_err().to_string().contains("pvc-1"));
         assert_eq!(delete(true).unwrap().len(), 1);
+    }
+
+    #[test]
+    fn the_backups_of_a_lost_store_are_deleted_only_with_consent() {
+        let (dir, none) = (tempfile::tempdir().unwrap(), Consent::default());
+        let create = |name: &str| files::write_private(&dir.path().join(name), b"").unwrap();
+        create("pki/ca.key");
+        create("pki/store-ca.key");
+        check_backups(dir.path(), none).unwrap();
+        create("backups/kontiki-20261121T030000.000Z-s1-5f0c2a9e41d7b6c3.backup");
+        assert!(matches!(check_backups(dir.path(), none), Err(Refusal::LastBackups(_))));
+        check_backups(dir.path(), Consent { force: true, ..none }).unwrap();
+        create(LEFT);
+        check_backups(dir.path(), none).unwrap();
     }
 
     #[test]
