@@ -25,12 +25,14 @@ use super::{
 };
 
 /// Kinds that are never deleted, because data or the objects of others would go with them.
-const KEPT: [(&str, &str); 5] = [
+const KEPT: [(&str, &str); 7] = [
     ("", "Namespace"),
     ("", "Node"),
     ("", "PersistentVolume"),
     ("", "PersistentVolumeClaim"),
     ("apiextensions.k8s.io", "CustomResourceDefinition"),
+    ("snapshot.storage.k8s.io", "VolumeSnapshot"),
+    ("snapshot.storage.k8s.io", "VolumeSnapshotContent"),
 ];
 
 /// The state that lasts from one pass to the next.
@@ -249,6 +251,8 @@ fn reason_to_keep(key: &Key, object: &Value, holder: Option<&str>) -> Option<Str
         Some("objects of this kind are only deleted by hand".to_owned())
     } else if key.1 == "StatefulSet" && !was_created(key, object) {
         Some("without the manifest's fields it could scale down and delete claims".to_owned())
+    } else if object["spec"]["persistentVolumeClaimRetentionPolicy"]["whenDeleted"] == "Delete" {
+        Some("its claims would be deleted with it".to_owned())
     } else if meta::annotation(object, PRUNE) == Some("false") {
         Some(format!("it has the annotation {PRUNE}"))
     } else if !managers.is_empty() && !managers.iter().any(|manager| **manager == FIELD_MANAGER) {
@@ -274,6 +278,21 @@ mod tests {
         assert!(is_kept("ConfigMap", FIELD_MANAGER, "false", None));
         assert!(is_kept("ConfigMap", "kubectl", "true", None));
         assert!(is_kept("Namespace", FIELD_MANAGER, "true", None));
+    }
+
+    #[test]
+    fn pruning_deletes_no_claims_or_snapshots() {
+        for (group, kind, policy, is_kept) in [
+            ("apps", "StatefulSet", "Retain", false),
+            ("apps", "StatefulSet", "Delete", true),
+            ("snapshot.storage.k8s.io", "VolumeSnapshot", "", true),
+        ] {
+            let key = Key(group.into(), kind.into(), "default".into(), "a".into());
+            let mut object =
+                json!({"spec": {"persistentVolumeClaimRetentionPolicy": {"whenDeleted": policy}}});
+            mark(&key, &mut object, true);
+            assert_eq!(reason_to_keep(&key, &object, None).is_some(), is_kept, "{kind} {policy}");
+        }
     }
 
     #[test]
