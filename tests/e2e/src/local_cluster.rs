@@ -1,4 +1,4 @@
-//! `doctor`, `status` and `down` on a cluster from `kontiki up`.
+//! `doctor`, `status`, `backup` and `down` on a cluster from `kontiki up`.
 
 use std::fs;
 
@@ -18,7 +18,9 @@ fn a_local_cluster_is_diagnosed_and_only_its_own_files_are_deleted() -> anyhow::
         Ok(())
     };
     expect("doctor", "ok    servers       1 of 1 ready")?;
+    output(&mut cluster.command(&["backup", "now"]))?;
     cluster.down()?;
+    output(&mut cluster.command(&["backup", "verify"]))?;
     expect("doctor", "$ kontiki up --data-dir")?;
     expect("status", "server-1 is not running")?;
 
