@@ -197,13 +197,8 @@ impl Controller {
     async fn read(&self, key: &ObjectKey, placement: &Placement) -> Result<Sources, Error> {
         let mut sources = Sources::default();
         let discovery = self.api.discover().await?;
-        let mut resources: BTreeSet<&Resource> = placement.spec.objects.iter().map(|one| &one.of).collect();
-        if let Some(why) = review::missing_permission(&self.api.0, placement, &resources).await? {
-            sources.problems.push(why);
-            sources.is_unauthorized = true;
-            sources.unread.extend(std::mem::take(&mut resources).into_iter().cloned());
-        }
-        for of in resources {
+        let resources: BTreeSet<&Resource> = placement.spec.objects.iter().map(|one| &one.of).collect();
+        for &of in &resources {
             let selectors: Vec<&ObjectSelector> =
                 placement.spec.objects.iter().filter(|one| one.of == *of).collect();
             let read = match access::resolve(&discovery, of) {
@@ -224,6 +219,11 @@ impl Controller {
                     sources.unread.insert(of.clone());
                 }
             }
+        }
+        // Checked after reading, so that nothing written after the author lost a permission is sent.
+        if let Some(why) = review::missing_permission(&self.api.0, placement, &resources).await? {
+            let unread = resources.into_iter().cloned().collect();
+            sources = Sources { unread, is_unauthorized: true, problems: vec![why], ..Sources::default() };
         }
         self.read_deployments(key, placement, &mut sources).await?;
         let namespace = self.api.find::<Value>(&Target::new(kinds::namespaces(), "", &key.namespace)).await?;
