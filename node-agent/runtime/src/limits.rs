@@ -154,3 +154,6 @@ pub const WALK_AGE_MAX: Duration = Duration::from_secs(60);
 
 /// It is measured earlier when the free bytes or inodes of its disk have changed by this share, so that eviction finds who fills the disk.
 pub const WALK_DISK_PERCENT: u64 = 1;
+
+/// Attempts to create a cgroup. Each failure needs another pod to stop at that very moment.
+pub const CGROUP_CREATE_ATTEMPTS_MAX: usize = 5;

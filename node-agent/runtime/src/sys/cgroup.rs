@@ -10,9 +10,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use proto::cri::LinuxContainerResources as Resources;
+use rustix::io::Errno;
 
 use super::files::subdirectories;
 use crate::error::{Error, Result};
+use crate::limits::CGROUP_CREATE_ATTEMPTS_MAX;
 
 /// How control groups are mounted on this machine.
 #[derive(Clone, Debug)]
@@ -116,6 +118,10 @@ impl Layout {
     /// Creates a group with its parents. New parents on v1 inherit the processor set, which is empty otherwise;
     /// on v2 they hand their controllers down.
     pub fn create(&self, group: &str) -> Result<()> {
+        restart_if_parent_is_removed(|| self.create_once(group))
+    }
+
+    fn create_once(&self, group: &str) -> Result<()> {
         match self {
             Self::Unified(root) => create_unified(root, group),
             Self::PerController(roots) => {
@@ -348,6 +354,21 @@ fn add_cpuset_and_hugetlb(all: &mut Vec<Setting>, resources: &Resources, suffixe
     }
 }
 
+/// A pod that stops removes its empty parents, possibly between two `mkdir` calls for one that starts. A mutex would not
+/// help, because shims create their groups in their own processes.
+fn restart_if_parent_is_removed(mut create: impl FnMut() -> Result<()>) -> Result<()> {
+    // The kernel returns ENODEV if the parent is removed during the call.
+    let is_removed =
+        |error: &std::io::Error| matches!(Errno::from_io_error(error), Some(Errno::NOENT | Errno::NODEV));
+    for _ in 1..CGROUP_CREATE_ATTEMPTS_MAX {
+        match create() {
+            Err(Error::File { source, .. }) if is_removed(&source) => {}
+            result => return result,
+        }
+    }
+    create()
+}
+
 fn create_unified(root: &Path, group: &str) -> Result<()> {
     let mut directory = root.to_path_buf();
     for part in group.split('/').filter(|part| !part.is_empty()) {
@@ -462,6 +483,20 @@ mod tests {
         };
         assert_eq!(roots["cpuacct"], Path::new("/sys/fs/cgroup/cpu,cpuacct"));
         assert!(Layout::parse("").is_none());
+    }
+
+    #[test]
+    fn creation_restarts_only_for_a_removed_parent_and_not_forever() {
+        for (errors, is_created) in [
+            (&[Errno::NOENT, Errno::NODEV][..], true),
+            (&[Errno::ACCESS][..], false),
+            (&[Errno::NOENT; CGROUP_CREATE_ATTEMPTS_MAX][..], false),
+        ] {
+            let mut failures =
+                errors.iter().map(|errno| Error::file("creating cgroup", "/a/b")((*errno).into()));
+            let result = restart_if_parent_is_removed(|| failures.next().map_or(Ok(()), Err));
+            assert_eq!(result.is_ok(), is_created, "{errors:?}");
+        }
     }
 
     #[test]
