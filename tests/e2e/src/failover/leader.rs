@@ -31,7 +31,12 @@ fn a_killed_leader_stops_no_rollout_and_no_container() -> anyhow::Result<()> {
     at(&["-n", "hello", "set", "image", "deployment/hello", "web=docker.io/library/kontiki-hello:2"])?;
     cluster.kill(&leader)?;
     let killed = Instant::now();
-    wait_for("a survivor takes writes", || at(&["create", "configmap", "after", "--from-literal=a=b"]))?;
+    // An attempt that timed out may still be committed, and then every later `create` would fail.
+    let after =
+        r#"{"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "after"}, "data": {"a": "b"}}"#;
+    wait_for("a survivor takes writes", || {
+        cluster.kubectl_at(survivor, &["apply", "--server-side", "-f", "-"], Some(after))
+    })?;
     eprintln!("writes went on {:?} after the kill", killed.elapsed());
     ensure!(at(&["get", "configmap", "acknowledged", "-o", "jsonpath={.data.before}"])? == "kill");
     at(&["-n", "hello", "rollout", "status", "deployment/hello", "--timeout=120s"])?;
