@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use crate::{
     isolate, kontiki,
-    process::{Signal, log_tail, output, signal, stdout},
+    process::{Signal, kill, log_tail, output, signal, stdout},
     program,
 };
 
@@ -184,9 +184,9 @@ impl Cluster {
         Ok(serde_json::from_str(&self.kubectl(&all)?)?)
     }
 
-    /// Kills a process of the cluster at once, by its name in `kontiki status`.
+    /// Kills a process of the cluster, by its name in `kontiki status`, and waits until it can be started again.
     pub fn kill(&self, name: &str) -> anyhow::Result<()> {
-        signal(self.pid(name)?, Signal::KILL)
+        kill(&[self.pid(name)?])
     }
 
     /// Stops processes of the cluster, by their names in `kontiki status`, until the result is dropped.

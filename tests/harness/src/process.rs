@@ -11,6 +11,8 @@ use anyhow::{Context, ensure};
 pub use rustix::process::Signal;
 use rustix::process::{Pid, kill_process};
 
+use crate::steps::wait_for;
+
 /// How much of a log is shown after a failure.
 const LOG_TAIL_LINES: usize = 40;
 
@@ -106,6 +108,19 @@ pub fn stdout(what: &str, output: &Output) -> anyhow::Result<String> {
 pub fn signal(pid: u32, signal: Signal) -> anyhow::Result<()> {
     let target = Pid::from_raw(pid.try_into()?).context("0 is not a process ID")?;
     kill_process(target, signal).with_context(|| format!("sending {signal:?} to process {pid}"))
+}
+
+/// Sends SIGKILL to all processes at once, and returns when their ports and file locks are free.
+pub fn kill(pids: &[u32]) -> anyhow::Result<()> {
+    pids.iter().try_for_each(|pid| signal(*pid, Signal::KILL))?;
+    pids.iter().try_for_each(|pid| {
+        wait_for("the killed process has exited", || {
+            let Ok(status) = fs::read_to_string(format!("/proc/{pid}/status")) else { return Ok(()) };
+            // The main thread can be a zombie while another one, such as one in fsync, keeps all files open.
+            ensure!(status.contains("State:\tZ") && status.contains("Threads:\t1\n"), "{status}");
+            Ok(())
+        })
+    })
 }
 
 /// A size in `/proc/PID/status`, such as `VmRSS`, in KiB.

@@ -8,7 +8,6 @@ use std::{
     path::{Path, PathBuf},
     process::Command,
     sync::Arc,
-    time::Duration,
 };
 
 use anyhow::Context;
@@ -229,12 +228,7 @@ impl Member {
     /// Returns when its ports and file locks are free.
     pub fn kill(&self) -> anyhow::Result<()> {
         let Some(pid) = self.pid() else { return Ok(()) };
-        kill_process(pid, Signal::KILL)?;
-        while entries(Path::new(&format!("/proc/{}/task", pid.as_raw_nonzero()))).len() > 1 || self.owns(pid)
-        {
-            std::thread::sleep(Duration::from_millis(20));
-        }
-        Ok(())
+        harness::process::kill(&[pid.as_raw_nonzero().get().try_into()?])
     }
 
     /// Makes each sync of a server take so much longer.

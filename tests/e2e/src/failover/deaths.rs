@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use harness::{
     Cluster, Frozen, Need, missing,
-    process::{Signal, signal},
+    process::{Signal, kill, signal},
     wait_for,
 };
 
@@ -45,9 +45,8 @@ fn killing_all_servers_at_once_loses_nothing_acknowledged() -> anyhow::Result<()
     let cluster = Cluster::up(3, 0)?;
     let made = cluster.kubectl_with(&["create", "-f", "-"], &batch(0..200))?;
     ensure!(made.lines().count() == 200, "{made}");
-    for (_, pid) in servers(&cluster)? {
-        signal(pid, Signal::KILL)?;
-    }
+    let pids: Vec<u32> = servers(&cluster)?.into_iter().map(|(_, pid)| pid).collect();
+    kill(&pids)?;
     let killed = Instant::now();
     cluster.again()?;
     eprintln!("serving again {:?} after the kill", killed.elapsed());

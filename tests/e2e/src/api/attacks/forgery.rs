@@ -79,7 +79,6 @@ fn restart_auditing_reads(cluster: &Cluster) -> anyhow::Result<Process> {
     )?;
     cluster.kill(NODE)?;
     cluster.kill("server-1")?;
-    wait_for("the server has exited", || cluster.kill("server-1").err().context("it runs"))?;
     let mut command = Command::new(cluster.binary());
     command.args(["server", "--config"]).arg(dir.join("config.json")).arg("--audit-policy-file").arg(policy);
     let process = Process::spawn(command, dir.join("log"))?;
