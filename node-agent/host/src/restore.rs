@@ -159,6 +159,11 @@ pub fn from_backup(
     check(&config)?;
     check_addresses(&config)?;
     progress("checking that the old servers are off");
+    if mode.force
+        && let Some(why) = archive.unreadable()
+    {
+        progress(&format!("warning: {why}"));
+    }
     crate::program::block_on(archive.check_old_servers(mode.force))??;
     let pending = archive.restore(&config.data_dir(Role::Server), member(&config)?)?;
     if config.has(Role::Agent) && !config.data_dir(Role::Agent).join("joined.json").exists() {

@@ -4,7 +4,7 @@ use std::{io, path::PathBuf};
 
 use client::error::chain;
 
-use super::{S3Error, fence::Superseded, probe::Doubt};
+use super::{S3Error, fence::Superseded, probe::Doubt, restore::Unreadable};
 use crate::files::FileError;
 
 /// Why a backup could not be made, read or restored.
@@ -110,6 +110,11 @@ pub enum Error {
         "cannot tell whether the server at {0} still runs ({1}). If it does, a restore makes a second cluster: stop it, or add --force if you are sure that it is off"
     )]
     MayBeRunning(String, Doubt),
+    /// The known servers are off, but there may be others.
+    #[error(
+        "{0}. If such a server still runs, a restore makes a second cluster: add --force if you are sure that all old servers are off"
+    )]
+    UnknownServers(Unreadable),
     /// The member at this peer URL has a quorum.
     #[error(
         "the server at {0} has a majority, so the cluster works. To replace a lost server, run `kontiki leave --server NAME` there, and join a new one"

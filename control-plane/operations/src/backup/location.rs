@@ -211,9 +211,13 @@ fn files_in(dir: &Path) -> Result<Vec<(String, u64)>, Error> {
         Err(why) if why.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries.map_err(failed("list", dir))?,
     };
-    let described =
-        |entry: fs::DirEntry| Some((entry.file_name().into_string().ok()?, entry.metadata().ok()?.len()));
-    Ok(entries.flatten().filter_map(described).collect())
+    let entries = entries.collect::<io::Result<Vec<_>>>().map_err(failed("list", dir))?;
+    // A file whose size is unknown is still listed, so that a restore cannot overlook it.
+    let size = |entry: &fs::DirEntry| entry.metadata().map_or(0, |file| file.len());
+    Ok(entries
+        .iter()
+        .filter_map(|entry| Some((entry.file_name().into_string().ok()?, size(entry))))
+        .collect())
 }
 
 #[cfg(test)]

@@ -13,6 +13,7 @@ use std::{
     fs::{self, File},
     io,
     path::{Component, Path, PathBuf},
+    sync::Arc,
     time::Duration,
 };
 
@@ -66,7 +67,16 @@ pub struct Archive {
     reader: archive::Reader,
     /// The peer URLs of the servers that may still run.
     pub(super) old_servers: Vec<String>,
+    unreadable: Option<Unreadable>,
     are_servers_off: bool,
+}
+
+/// A later backup or its location cannot be read, so the list of old servers may be incomplete.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("cannot check {path} for servers that joined after this backup ({})", chain(.cause))]
+pub struct Unreadable {
+    path: String,
+    cause: Arc<Error>,
 }
 
 /// The one member of the new store.
@@ -88,12 +98,15 @@ impl Archive {
     /// Reads the beginning of an archive.
     pub fn open(location: &Location, name: &str, key: &Key) -> Result<Self, Error> {
         let (reader, manifest) = archive::Reader::open(location.read(name)?, key)?;
-        let mut old_servers = BTreeSet::from_iter(manifest.peer_urls.iter().cloned());
-        match later_servers(location, name, key) {
-            Ok(later) => old_servers.extend(later),
-            Err(why) => warn!(error = chain(&why), "cannot look for servers that joined after the backup"),
-        }
-        Ok(Self { manifest, reader, old_servers: old_servers.into_iter().collect(), are_servers_off: false })
+        let (mut servers, unreadable) = later_servers(location, name, key);
+        servers.extend(manifest.peer_urls.iter().cloned());
+        let old_servers = servers.into_iter().collect();
+        Ok(Self { manifest, reader, old_servers, unreadable, are_servers_off: false })
+    }
+
+    /// Why some old servers may be unknown. If set, [`check_old_servers`](Self::check_old_servers) requires `force`.
+    pub fn unreadable(&self) -> Option<&Unreadable> {
+        self.unreadable.as_ref()
     }
 
     /// Refuses while an old server runs or may run. `force` overrides only the doubt. A silent address takes a minute.
@@ -114,6 +127,9 @@ impl Archive {
     #[boxed(?Send)]
     pub async fn check_old_servers_with(&mut self, dialer: &Dialer, force: bool) -> Result<(), Error> {
         check_all_off(&self.old_servers, dialer, force).await?;
+        if !force && let Some(why) = &self.unreadable {
+            return Err(Error::UnknownServers(why.clone()));
+        }
         self.are_servers_off = true;
         Ok(())
     }
@@ -227,15 +243,30 @@ pub fn check_quorum_is_lost(data_dir: &Path, force: bool) -> Result<(), Error> {
     check_conclusive(outcomes, force)
 }
 
-/// The peer URLs in the readable backups of a location that are at least as recent as `name`.
-fn later_servers(location: &Location, name: &str, key: &Key) -> Result<Vec<String>, Error> {
+/// The peer URLs in the backups of a location that are at least as recent as `name`, and why some may be missing.
+fn later_servers(location: &Location, name: &str, key: &Key) -> (BTreeSet<String>, Option<Unreadable>) {
     let head = |name: &str| archive::head(location.read(name)?, key);
-    let revision = head(name)?.1.revision;
-    let entries = location.list()?.into_iter().filter(|entry| entry.is_for(key));
-    let later = entries
-        .filter_map(|entry| head(&entry.name).ok())
-        .filter(|(_, snapshot)| snapshot.revision >= revision);
-    Ok(later.flat_map(|(manifest, _)| manifest.peer_urls).collect())
+    // If the revision is unknown, every backup counts as later.
+    let revision = head(name).map_or(0, |(_, snapshot)| snapshot.revision);
+    let (mut servers, mut unreadable) = (BTreeSet::new(), None);
+    let entries = match location.list() {
+        Ok(entries) => entries,
+        Err(why) => return (servers, Some(Unreadable { path: location.text.clone(), cause: Arc::new(why) })),
+    };
+    for entry in entries.iter().filter(|entry| entry.is_for(key)) {
+        match head(&entry.name) {
+            Ok((manifest, snapshot)) if snapshot.revision >= revision => {
+                servers.extend(manifest.peer_urls);
+                // This membership supersedes the earlier ones, so a damaged old backup does not block a restore.
+                unreadable = None;
+            }
+            Ok(_) => {}
+            Err(why) => {
+                unreadable = Some(Unreadable { path: location.path_of(&entry.name), cause: Arc::new(why) })
+            }
+        }
+    }
+    (servers, unreadable)
 }
 
 /// Refuses unless all members are off. A restored server would supersede them, although their data is newer.
@@ -389,6 +420,12 @@ mod tests {
         assert!(matches!(check_all_off(&urls, &rotated, false).await, Err(Error::MayBeRunning(..))));
         check_all_off(&urls, &rotated, true).await.unwrap();
         check_all_off(&["https://127.0.0.1:1".to_owned()], &rotated, false).await.unwrap();
+    }
+
+    #[test]
+    fn a_location_that_cannot_be_listed_may_hide_servers() {
+        let location = Location::open("/dev/null", &crate::backup::Options::default()).unwrap();
+        assert!(later_servers(&location, "a.backup", &Key::generate()).1.is_some());
     }
 
     #[test]

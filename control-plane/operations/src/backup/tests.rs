@@ -198,7 +198,19 @@ async fn a_restore_probes_the_servers_of_later_backups_too() {
     server.stop().await.unwrap();
 
     let (location, name) = Location::of_archive(&before.location, &Options::default()).unwrap();
-    let archive =
-        Archive::open(&location, &name.unwrap(), &Key::of_cluster(&dir.join("pki")).unwrap()).unwrap();
+    let (name, key) = (name.unwrap(), Key::of_cluster(&dir.join("pki")).unwrap());
+    let archive = Archive::open(&location, &name, &key).unwrap();
     assert!(archive.old_servers.contains(&member.peer_url));
+
+    for (year, is_later) in [(1999, false), (2999, true)] {
+        let damaged = Entry::new(format!("{year}-01-01T00:00:00Z").parse().unwrap(), "other", &key, 1);
+        fs::write(location.path_of(&damaged.name), "").unwrap();
+        let mut archive = Archive::open(&location, &name, &key).unwrap();
+        assert!(archive.old_servers.contains(&member.peer_url));
+        // Another test may have taken the stopped server's port.
+        archive.old_servers.clear();
+        let checked = archive.check_old_servers(false).await;
+        assert_eq!(matches!(checked, Err(Error::UnknownServers(_))), is_later, "{checked:?}");
+        archive.check_old_servers(true).await.unwrap();
+    }
 }
