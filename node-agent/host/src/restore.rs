@@ -134,14 +134,16 @@ pub fn from_backup(
     restore::check_empty(&own.data_dir(Role::Server))?;
     let (location, name) = Location::of_archive(source, &s3_options(&own))?;
     let (name, verified) = match name {
-        None => backup::choose(&location, key, progress).map(|(name, verified)| (name, Some(verified)))?,
-        Some(name) => match location.verify(&name, key) {
-            Err(why @ backup::Error::Undecryptable(_)) if mode.force => {
-                progress(&format!("warning: {why}"));
-                (name, None)
+        None => backup::choose(&location, key, progress)?,
+        Some(name) => {
+            let (verified, undecryptable) = location.inspect(&name, key)?;
+            match undecryptable {
+                Some(why) if !mode.force => return Err(backup::Error::Undecryptable(why).into()),
+                Some(why) => progress(&format!("warning: {why}. Other objects may be unreadable too")),
+                None => {}
             }
-            verified => (name, Some(verified?)),
-        },
+            (name, verified)
+        }
     };
     let mut archive = Archive::open(&location, &name, key)?;
     progress(&format!("restoring {}", location.path_of(&name)));
@@ -175,7 +177,7 @@ pub fn from_backup(
     install::write(&settings)?;
     pending.finish()?;
     progress(&format!("warning: {}", restore::CREDENTIALS_WARNING));
-    for id in verified.iter().flat_map(|verified| &verified.join_tokens) {
+    for id in &verified.join_tokens {
         progress(&format!("  the backup has the join token {id}; to revoke it: kontiki token delete {id}"));
     }
     Ok(config)

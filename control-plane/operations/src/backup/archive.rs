@@ -23,6 +23,7 @@ use age::{DecryptError, Decryptor, Encryptor, stream::StreamWriter};
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::{Buf as _, Bytes};
+use registry::encryption::Undecryptable;
 use serde::{Deserialize, Serialize};
 use store::backup::{Header, image::Decoder};
 
@@ -149,7 +150,8 @@ impl Reader {
 }
 
 /// Reads an archive to its end, checks its checksums, and decrypts every object with the keys in the archive.
-pub(super) fn verify(input: Box<dyn Read>, key: &Key) -> Result<Verified, Error> {
+/// Also returns the first object that could not be decrypted.
+pub(super) fn inspect(input: Box<dyn Read>, key: &Key) -> Result<(Verified, Option<Undecryptable>), Error> {
     let (reader, manifest) = Reader::open(input, key)?;
     let mut content = Content { reader, rest: Bytes::new(), failure: None };
     let mut inspector = Inspector::new(&manifest)?;
@@ -160,11 +162,10 @@ pub(super) fn verify(input: Box<dyn Read>, key: &Key) -> Result<Verified, Error>
         Ok(decoder.header())
     });
     let snapshot = decoded.map_err(|why| content.failure.take().unwrap_or(why))?;
-    match (content.reader.chunk()?, inspector.undecryptable) {
-        (None, Some(why)) => Err(Error::Undecryptable(why)),
-        (None, None) => Ok(Verified { manifest, snapshot, join_tokens: inspector.join_tokens }),
-        (Some(_), _) => Err(damaged("it goes on after its snapshot")),
+    if content.reader.chunk()?.is_some() {
+        return Err(damaged("it goes on after its snapshot"));
     }
+    Ok((Verified { manifest, snapshot, join_tokens: inspector.join_tokens }, inspector.undecryptable))
 }
 
 /// Reads only the beginning of an archive, for its manifest and the header of its snapshot.

@@ -10,6 +10,7 @@ use std::{
     rc::Rc,
 };
 
+use registry::encryption::Undecryptable;
 use store::backup::file::Draft;
 
 use super::{
@@ -129,7 +130,15 @@ impl Location {
 
     /// Reads an archive to its end, and decrypts every object in it.
     pub fn verify(&self, name: &str, key: &Key) -> Result<Verified, Error> {
-        archive::verify(self.read(name)?, key)
+        match self.inspect(name, key)? {
+            (verified, None) => Ok(verified),
+            (_, Some(why)) => Err(Error::Undecryptable(why)),
+        }
+    }
+
+    /// Like [`verify`](Self::verify), but returns the first object that cannot be decrypted instead of failing.
+    pub fn inspect(&self, name: &str, key: &Key) -> Result<(Verified, Option<Undecryptable>), Error> {
+        archive::inspect(self.read(name)?, key)
     }
 
     pub(super) fn read(&self, name: &str) -> Result<Box<dyn Read>, Error> {

@@ -50,7 +50,7 @@ impl Inspector {
     pub(super) fn inspect(&mut self, entries: &[(Bytes, Bytes)]) -> Result<(), Error> {
         for (entry, version) in entries.iter().filter(|(entry, _)| entry.first() == Some(&layout::VERSIONS)) {
             let (group, _) = layout::split_version_key(entry).map_err(store::backup::Error::from)?;
-            if self.group == group || self.undecryptable.is_some() {
+            if self.group == group {
                 continue;
             }
             group.clone_into(&mut self.group);
@@ -58,7 +58,9 @@ impl Inspector {
                 Version::decode(version).map_err(store::backup::Error::from)?
             {
                 let key = layout::group_key(group);
-                self.undecryptable = self.runtime.block_on(self.encryption.decode(&key, value)).err();
+                if self.undecryptable.is_none() {
+                    self.undecryptable = self.runtime.block_on(self.encryption.decode(&key, value)).err();
+                }
                 self.join_tokens
                     .extend(key.strip_prefix(JOIN_TOKEN).map(|id| String::from_utf8_lossy(id).into_owned()));
             }

@@ -169,6 +169,8 @@ async fn an_undecryptable_backup_is_kept_but_evicts_no_verified_one_and_is_not_c
     let (good, cut) = (now(dir).await.unwrap(), now(dir).await.unwrap());
     fs::File::options().write(true).open(&cut.location).unwrap().set_len(cut.bytes - 20).unwrap();
 
+    let token = json!({"metadata": {"namespace": "kube-system", "name": "bootstrap-token-ghijkl"}});
+    server.client().create::<Secret>(&from_value(token).unwrap()).await.unwrap();
     fs::write(dir.join("pki/encryption.yaml"), registry::encryption::new_configuration()).unwrap();
     for _ in 0..3 {
         let refused = now(dir).await.unwrap_err().to_string();
@@ -181,6 +183,14 @@ async fn an_undecryptable_backup_is_kept_but_evicts_no_verified_one_and_is_not_c
     let (name, verified) = chosen(dir).await.unwrap();
     assert!(good.location.ends_with(&name));
     assert_eq!(verified.join_tokens, ["abcdef"]);
+
+    let (status, key) = (status(dir).unwrap().unwrap(), Key::of_cluster(&dir.join("pki")).unwrap());
+    let inspect = move || {
+        Location::open(&status.location, &Options::default())?.inspect(&status.unverified.unwrap(), &key)
+    };
+    let (content, undecryptable) = tokio::task::spawn_blocking(inspect).await.unwrap().unwrap();
+    assert!(undecryptable.is_some());
+    assert_eq!(content.join_tokens, ["abcdef", "ghijkl"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
