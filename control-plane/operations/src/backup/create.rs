@@ -56,12 +56,18 @@ impl Job {
                 return Err(why);
             }
         };
-        if let Some(old) = unverified.filter(|old| *old != entry.name) {
+        if decrypted.is_err()
+            && let Some(old) = unverified.filter(|old| *old != entry.name)
+        {
             delete_old(old, self.store.revision().0);
         }
         let revision = decrypted?;
         let all = location.list().inspect_err(|why| warn!(error = chain(why), "cannot list old backups"));
-        for old in expired(all.unwrap_or_default(), &entry, options.retention) {
+        let mut all = all.unwrap_or_default();
+        // The unverified backup may have the only copy of objects that were deleted since, such as the undecryptable one.
+        // It counts toward the retention from the next backup on.
+        all.retain(|old| Some(old.name.as_str()) != unverified);
+        for old in expired(all, &entry, options.retention) {
             delete_old(&old.name, revision);
         }
         let location = location.path_of(&entry.name);

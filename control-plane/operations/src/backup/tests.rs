@@ -194,6 +194,29 @@ async fn an_undecryptable_backup_is_kept_but_evicts_no_verified_one_and_is_not_c
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_unverified_backup_outlives_the_next_verified_one_and_then_expires() {
+    let scratch = tempfile::tempdir().unwrap();
+    let dir = scratch.path();
+    crate::lineage::create(dir).unwrap();
+    let server = start(dir, "old").await.unwrap();
+    let first = now(dir).await.unwrap();
+    let secret = json!({"metadata": {"namespace": "default", "name": "only-copy"}});
+    server.client().create::<Secret>(&from_value(secret).unwrap()).await.unwrap();
+    let path = dir.join("pki/encryption.yaml");
+    let keys = fs::read(&path).unwrap();
+    fs::write(&path, registry::encryption::new_configuration()).unwrap();
+    now(dir).await.unwrap_err();
+    let unverified = dir.join("backups").join(status(dir).unwrap().unwrap().unverified.unwrap());
+
+    fs::write(&path, keys).unwrap();
+    for is_kept in [true, false] {
+        now(dir).await.unwrap();
+        assert_eq!([unverified.exists(), Path::new(&first.location).exists()], [is_kept; 2]);
+    }
+    server.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_restore_probes_the_servers_of_later_backups_too() {
     let scratch = tempfile::tempdir().unwrap();
     let dir = scratch.path();
