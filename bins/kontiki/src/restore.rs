@@ -1,5 +1,7 @@
 //! `kontiki restore`
 
+use std::path::PathBuf;
+
 use anyhow::ensure;
 use clap::Args;
 use host::{
@@ -26,6 +28,9 @@ pub struct Restore {
     /// Continue if it cannot be determined that the old servers are off, or if a named backup has objects that cannot be decrypted
     #[arg(long)]
     force: bool,
+    /// A file or directory outside /etc/kontiki where the backup may create configuration files; can be repeated
+    #[arg(long, value_name = "PATH", conflicts_with = "from_survivor")]
+    allow_path: Vec<PathBuf>,
     /// Do not start the service; this also works without systemd
     #[arg(long)]
     no_start: bool,
@@ -39,7 +44,8 @@ impl Restore {
         let Some(source) = &self.source else { return self.recover() };
         install::require_root()?;
         let key = self.key.given_or_typed()?;
-        let mode = restore::Mode { force: self.force, no_start: self.no_start };
+        let allowed_paths = self.allow_path.clone();
+        let mode = restore::Mode { force: self.force, no_start: self.no_start, allowed_paths };
         let config =
             restore::from_backup(source, &key, &self.settings.0, &crate::config::flags(), mode, &say)?;
         self.start(&config)?;

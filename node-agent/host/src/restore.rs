@@ -4,7 +4,7 @@
 
 use std::{
     collections::BTreeMap,
-    fs,
+    fs, io,
     net::{IpAddr, SocketAddr, TcpStream},
     path::{Path, PathBuf},
     time::Duration,
@@ -16,7 +16,7 @@ use operations::{
         self, Key, Location, Source,
         restore::{self, Archive, Member},
     },
-    files::failed,
+    files::{failed, resolve},
     join::{address, server::PEER_PORT},
 };
 use serde_json::{Map, Value};
@@ -79,6 +79,9 @@ const CLUSTER_KEYS: [(&str, &str); 4] = [
 const CLUSTER_OPTIONS: [&str; 3] = ["domain", "apis", "clusterToken"];
 /// Where the options go that the old server did not have from keys.
 const OPTIONS_FILE: &str = "/etc/kontiki/server.json";
+/// Paths that configure processes running as root, including the upgrade key. A backup never supplies them.
+const MACHINE_PATHS: [&str; 4] =
+    [config::FILE, config::ADDITIONS, config::KUBECONFIG, "/etc/kontiki/registries.yaml"];
 /// How long a server that still holds the virtual IP has to take a connection.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -106,15 +109,22 @@ pub enum Error {
     VirtualIpInUse(IpAddr),
     #[error("this machine has no default route: give its address with --advertise")]
     NoAddress,
+    #[error(
+        "the backup would create files outside {dir}: {0:?}. If they belong to the server's configuration, add --allow-path for each file or its directory",
+        dir = config::DIR
+    )]
+    PathsNotAllowed(Vec<PathBuf>),
 }
 
 /// The switches of `kontiki restore`.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct Mode {
     /// Continue although a check is inconclusive, or a named backup has objects that cannot be decrypted.
     pub force: bool,
     /// The caller will not start the service, so systemd is not needed.
     pub no_start: bool,
+    /// Files and directories outside [`config::DIR`] where the backup may create files.
+    pub allowed_paths: Vec<PathBuf>,
 }
 
 /// Puts the data of a backup in place and installs the service, without starting it. `source` is an archive, or a location whose newest
@@ -152,6 +162,7 @@ pub fn from_backup(
         progress(&format!("Kontiki {theirs} made it, and this is {ours}: the nodes may run another version"));
     }
     let (mut settings, files) = plan(&archive.manifest.source, archive.manifest.files()?, &own)?;
+    let files = confine(files, &mode.allowed_paths, progress)?;
     for (name, value) in given.iter() {
         settings.set(name, value.clone());
     }
@@ -224,6 +235,28 @@ fn s3_options(config: &Config) -> backup::Options {
 }
 
 type Files = BTreeMap<PathBuf, Vec<u8>>;
+
+/// Resolves the paths, and limits new files to [`config::DIR`] and `allowed`. A compromised server can declare any path as its
+/// configuration, so this limit must not come from the backup.
+///
+/// Other paths are an error instead of being skipped: a server may not start without them, and prunes the objects of missing manifests.
+fn confine(files: Files, allowed: &[PathBuf], progress: &dyn Fn(&str)) -> Result<Files, Error> {
+    let (mut accepted, mut refused) = (Files::new(), Vec::new());
+    for (path, content) in files {
+        let path = resolve(&path);
+        let is_below = |root: &Path| path.starts_with(resolve(root));
+        let is_allowed = is_below(Path::new(config::DIR)) || allowed.iter().any(|root| is_below(root));
+        if MACHINE_PATHS.iter().any(|root| is_below(Path::new(root))) {
+            progress(&format!("warning: skipping {path:?}, which configures this machine"));
+        } else if is_allowed || path.is_file() {
+            // An existing file is only compared.
+            accepted.insert(path, content);
+        } else {
+            refused.push(path);
+        }
+    }
+    if refused.is_empty() { Ok(accepted) } else { Err(Error::PathsNotAllowed(refused)) }
+}
 
 /// The keys to set and the files to write on a machine that has the keys `own`, for a backup of the server `old`.
 fn plan(old: &Source, mut files: Files, own: &Config) -> Result<(Config, Files), Error> {
@@ -305,8 +338,9 @@ fn member(config: &Config) -> Result<Member, Error> {
 
 /// Writes a file of the configuration so that the server's user can read it, unless this machine has one.
 fn put_back(path: &Path, content: &[u8], progress: &dyn Fn(&str)) -> Result<(), Error> {
-    if let Ok(found) = fs::read(path) {
-        if found != content {
+    let found = fs::read(path);
+    if !found.as_ref().is_err_and(|why| why.kind() == io::ErrorKind::NotFound) {
+        if found.map_err(failed("read", path))? != content {
             progress(&format!("{} differs from the backup's, and stays as it is", path.display()));
         }
         return Ok(());
@@ -358,5 +392,32 @@ mod tests {
         assert!(settings.contains(OPTIONS_FILE), "{settings}");
         let written: Value = serde_json::from_slice(&files[Path::new(OPTIONS_FILE)]).unwrap();
         assert_eq!((written, files.len()), (json!({"tokenAuthFile": "/t"}), 2));
+    }
+
+    #[test]
+    fn a_backup_cannot_choose_where_root_creates_files() {
+        let (written, skipped, refused) = (Some(1), Some(0), None);
+        for (path, allowed, expected) in [
+            ("/etc/kontiki/manifests/a.yaml", None, written),
+            (OPTIONS_FILE, None, written),
+            ("/srv/manifests/a.yaml", Some("/srv/manifests"), written),
+            ("/srv/manifests/../a.yaml", Some("/srv/manifests"), refused),
+            ("/etc/cron.d/planted", None, refused),
+            ("/etc/kontiki/../cron.d/planted", None, refused),
+            ("/etc/kontiki/config.yaml", None, skipped),
+            ("/etc/kontiki/manifests/../config.yaml.d/key.yaml", Some("/"), skipped),
+        ] {
+            let (files, allowed) = (Files::from([(path.into(), Vec::new())]), allowed.map(PathBuf::from));
+            let accepted = confine(files, allowed.as_slice(), &|_| {});
+            assert_eq!(accepted.ok().map(|files| files.len()), expected, "{path}");
+        }
+    }
+
+    #[test]
+    fn an_unreadable_file_is_not_replaced() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("loop");
+        std::os::unix::fs::symlink(&path, &path).unwrap();
+        assert!(matches!(put_back(&path, b"new", &|_| {}), Err(Error::File(why)) if why.action == "read"));
     }
 }
