@@ -11,7 +11,7 @@ use serde_json::Value;
 /// Suspends the members at the first start after a restore from a backup. The server must not serve if this fails.
 #[boxed]
 pub async fn suspend_members(data_dir: &Path, registry: &Registry) -> Result<(), Status> {
-    if !super::restore::is_from_backup(data_dir) {
+    if !super::restore::is_from_backup(data_dir).map_err(Status::internal)? {
         return Ok(());
     }
     // Other clusters must start even if their Secrets cannot be decrypted yet.

@@ -38,6 +38,7 @@ pub struct Superseded {
 pub fn check_marker(data_dir: &Path) -> Result<(), Superseded> {
     match fs::read_to_string(data_dir.join(MARKER)) {
         Ok(by) => Err(Superseded { by }),
+        Err(_) if data_dir.join(MARKER).exists() => Err(Superseded { by: "another server".to_owned() }),
         Err(_) => Ok(()),
     }
 }

@@ -207,7 +207,7 @@ pub fn check_empty(data_dir: &Path) -> Result<(), Error> {
 
 /// Whether a restore has begun here and has not ended. A store with a Raft log has run, and is never taken for part of one.
 pub fn is_unfinished(data_dir: &Path) -> bool {
-    data_dir.join(STAGING).exists() && !data_dir.join("store/raft").exists()
+    data_dir.join(STAGING).exists() && matches!(data_dir.join("store/raft").try_exists(), Ok(false))
 }
 
 fn undo(data_dir: &Path) -> Result<(), Error> {
@@ -347,8 +347,12 @@ fn bump(revision: i64, made_unix_ms: u64, now_unix_ms: u64) -> i64 {
 
 /// Whether the store was restored from a backup, and [`clean_up`] has not finished yet.
 #[cfg(feature = "multicluster")]
-pub(super) fn is_from_backup(data_dir: &Path) -> bool {
-    fs::read_to_string(data_dir.join("store").join(MARKER)).is_ok_and(|from| from == FROM_BACKUP)
+pub(super) fn is_from_backup(data_dir: &Path) -> Result<bool, crate::files::FileError> {
+    let marker = data_dir.join("store").join(MARKER);
+    match fs::read_to_string(&marker) {
+        Err(why) if why.kind() == io::ErrorKind::NotFound => Ok(false),
+        read => Ok(read.map_err(failed("read", marker))? == FROM_BACKUP),
+    }
 }
 
 /// At the first start on a restored store, deletes the Leases of the old servers. After a backup, it also deletes the state of an
@@ -426,6 +430,20 @@ mod tests {
     fn a_location_that_cannot_be_listed_may_hide_servers() {
         let location = Location::open("/dev/null", &crate::backup::Options::default()).unwrap();
         assert!(later_servers(&location, "a.backup", &Key::generate()).1.is_some());
+    }
+
+    #[test]
+    fn an_unreadable_marker_does_not_count_as_missing() {
+        let scratch = tempfile::tempdir().unwrap();
+        let dir = scratch.path();
+        for name in [STAGING, "store/superseded", "store/restored"] {
+            make_dir(&dir.join(name)).unwrap();
+        }
+        std::os::unix::fs::symlink("raft", dir.join("store/raft")).unwrap();
+        assert!(!is_unfinished(dir));
+        assert!(fence::check_marker(dir).is_err());
+        #[cfg(feature = "multicluster")]
+        assert!(is_from_backup(dir).is_err());
     }
 
     #[test]
