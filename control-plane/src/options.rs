@@ -386,6 +386,7 @@ impl Options {
             &self.authorization_config,
             &self.token_auth_file,
             &self.scheduler_config,
+            &self.console_oidc_client_secret_file,
             &self.audit.policy_file,
             &self.audit.webhook_config_file,
             &delegated.token_webhook_config_file,
@@ -450,5 +451,11 @@ mod tests {
         for wrong in ["https://a.example", "a.example@b.example", ""] {
             named(wrong).validate().unwrap_err();
         }
+    }
+
+    #[test]
+    fn backups_include_the_client_secret_of_the_console() {
+        let options = Options { console_oidc_client_secret_file: Some("/s".into()), ..Options::default() };
+        assert_eq!(options.backups(backup::Options::default()).configuration, [PathBuf::from("/s")]);
     }
 }
