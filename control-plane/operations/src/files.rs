@@ -74,33 +74,37 @@ pub fn write_private(path: &Path, bytes: &[u8]) -> Result<(), FileError> {
     }
 }
 
-/// Like [`write_private`], for a path from the command line. Its directory must pass [`refuse_planted`].
+/// Like [`write_private`], for a path from the command line. Its directory must pass [`make_trusted_dir`].
 pub fn export_private(path: &Path, bytes: &[u8]) -> Result<(), FileError> {
     if let Some(dir) = path.parent().filter(|dir| !dir.as_os_str().is_empty()) {
-        // Created first, so that it cannot be planted after the check.
-        make_dir(dir)?;
-        refuse_planted(dir)?;
+        make_trusted_dir(dir)?;
     }
     write_private(path, bytes)
 }
 
-/// Refuses a path through a directory or link that another user has put in a shared directory, such as `/tmp`. That user would
-/// own, or could replace, the files that root writes there. The user who ran `sudo` is trusted.
-pub fn refuse_planted(path: &Path) -> Result<(), FileError> {
+/// Like [`make_dir`], but root refuses a path through a directory or link that another user has put in a shared directory, such as
+/// `/tmp`. That user would own, or could replace, the files that root writes there. The user who ran `sudo` is trusted.
+pub fn make_trusted_dir(path: &Path) -> Result<(), FileError> {
     if !rustix::process::geteuid().is_root() {
-        return Ok(());
+        return make_dir(path);
     }
     let sudo_user = std::env::var("SUDO_UID").ok().and_then(|id| id.parse::<u32>().ok());
-    let is_planted = |entry: &Path| {
-        let owner = fs::symlink_metadata(entry).ok()?.uid();
-        let parent = fs::metadata(entry.parent()?).ok()?;
-        Some(parent.mode() & 0o022 != 0 && owner != 0 && owner != parent.uid() && Some(owner) != sudo_user)
-    };
-    // A trailing slash would make the kernel follow a link.
-    let path: PathBuf = std::path::absolute(path).map_err(failed("resolve", path))?.components().collect();
-    let Some(planted) = path.ancestors().find(|entry| is_planted(entry) == Some(true)) else { return Ok(()) };
-    let why = "another user created it in a shared directory";
-    Err(failed("use", planted)(io::Error::new(io::ErrorKind::PermissionDenied, why)))
+    let mut entry = PathBuf::new();
+    for component in std::path::absolute(path).map_err(failed("resolve", path))?.components() {
+        entry.push(component);
+        let Some(parent) = entry.parent() else { continue };
+        let parent = fs::metadata(parent).map_err(failed("examine", parent))?;
+        // A missing entry never passes the check, because it could be planted afterwards.
+        if fs::symlink_metadata(&entry).is_err() {
+            make_dir(&entry)?;
+        }
+        let owner = fs::symlink_metadata(&entry).map_err(failed("examine", &entry))?.uid();
+        if parent.mode() & 0o022 != 0 && owner != 0 && owner != parent.uid() && Some(owner) != sudo_user {
+            let why = "another user created it in a shared directory";
+            return Err(failed("use", entry)(io::Error::new(io::ErrorKind::PermissionDenied, why)));
+        }
+    }
+    Ok(())
 }
 
 /// Writes a value as indented JSON, with [`write_private`].
@@ -159,5 +163,15 @@ mod tests {
         export_private(&dir.join("first"), b"key").unwrap();
         chown(&dir, is_root.then_some(65534), None).unwrap();
         assert_eq!(export_private(&dir.join("second"), b"key").is_err(), is_root);
+        assert_eq!(export_private(&dir.join("below/third"), b"key").is_err(), is_root);
+        assert_eq!(dir.join("below").exists(), !is_root);
+    }
+
+    #[test]
+    fn a_directory_cannot_be_planted_after_its_check() {
+        let shared = tempfile::tempdir().unwrap();
+        let dir = shared.path().join("clusters/one");
+        make_trusted_dir(&dir).unwrap();
+        assert_eq!(fs::create_dir(&dir).unwrap_err().kind(), io::ErrorKind::AlreadyExists);
     }
 }

@@ -74,11 +74,17 @@ pub struct Started {
 /// Brings the cluster up and tells `progress` about each step.
 #[boxed]
 pub async fn up(request: Request, progress: &(dyn Fn(&str) + Sync)) -> Result<Started, Error> {
-    operations::files::refuse_planted(&request.data_dir)?;
+    let is_new_dir = !request.data_dir.exists();
+    operations::files::make_trusted_dir(&request.data_dir)?;
     let layout = Layout::new(&request.data_dir);
     let cluster = match layout.exists() {
         true => reuse(&layout, &request, progress).await?,
-        false => create(&layout, &request, progress)?,
+        false => create(&layout, &request, progress).inspect_err(|_| {
+            if is_new_dir {
+                // Other commands would mistake an empty directory for a cluster.
+                _ = std::fs::remove_dir(layout.root());
+            }
+        })?,
     };
     let pki = Pki::open(&layout.pki())?;
     let kubeconfig = write_kubeconfig(&layout, &request, &cluster, &pki)?;
@@ -143,7 +149,6 @@ fn create(layout: &Layout, request: &Request, progress: &dyn Fn(&str)) -> Result
         console_port: machine::console_port(&offer.ports),
         ..cluster
     };
-    state::make_dir(layout.root())?;
     Pki::open(&layout.pki())?;
     layout.write(&cluster)?;
     progress(&format!("new cluster in {}", layout.root().display()));
