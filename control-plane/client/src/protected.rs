@@ -1,15 +1,21 @@
 //! Reads the objects of the table of protected data.
 
-use std::sync::Arc;
+use std::{any::Any, collections::BTreeMap, sync::Arc};
 
 pub use api::protected::*;
+use k8s_openapi::api::core::v1::ConfigMap;
 
-use crate::{Client, Error, Informer, Object, informer::Selection};
+use crate::{Client, Error, Informer, Object, informer::Selection, refs};
+
+/// The object, if it belongs to the row. It must have been read from the cluster. Nothing is copied or serialized.
+pub fn accept<K: Object>(row: &Row, object: Arc<K>) -> Option<Protected<K>> {
+    row.accept_typed(&object, &Typed(&*object))
+}
 
 impl Client {
     /// Reads the object of a row that names exactly one.
     pub async fn protected<K: Object>(&self, row: &Row) -> Result<Option<Protected<K>>, Error> {
-        Ok(self.find::<K>(row.namespace, row.name).await?.and_then(|object| row.accept(Arc::new(object))))
+        Ok(self.find::<K>(row.namespace, row.name).await?.and_then(|object| accept(row, Arc::new(object))))
     }
 
     /// Lists the objects of a row that is confined to one namespace.
@@ -19,14 +25,14 @@ impl Client {
         label_selector: &str,
     ) -> Result<Vec<Protected<K>>, Error> {
         let all = self.list::<K>(row.namespace, label_selector).await?;
-        Ok(all.into_iter().filter_map(|object| row.accept(Arc::new(object))).collect())
+        Ok(all.into_iter().filter_map(|object| accept(row, Arc::new(object))).collect())
     }
 }
 
 impl<K: Object> Informer<K> {
     /// The cached object of a row that names exactly one.
     pub fn protected(&self, row: &Row) -> Option<Protected<K>> {
-        row.accept(self.find(row.namespace, row.name)?)
+        accept(row, self.find(row.namespace, row.name)?)
     }
 }
 
@@ -36,6 +42,64 @@ impl Selection {
         Self {
             namespace: row.namespace.to_owned(),
             ..Self::of_fields(&format!("metadata.name={}", row.name))
+        }
+    }
+}
+
+struct Typed<'a, K>(&'a K);
+
+impl<K: Object> Selectable for Typed<'_, K> {
+    fn is_kind(&self, kind: &str) -> bool {
+        K::kind(&()) == kind
+    }
+
+    fn namespace(&self) -> &str {
+        refs::namespace(self.0)
+    }
+
+    fn name(&self) -> &str {
+        refs::name(self.0)
+    }
+
+    fn has(&self, marker: Marker) -> bool {
+        match marker {
+            Marker::Label(key, value) => {
+                let labels = self.0.metadata().labels.as_ref();
+                labels.and_then(|labels| labels.get(key)).is_some_and(|found| found == value)
+            }
+            Marker::NoData => (self.0 as &dyn Any).downcast_ref::<ConfigMap>().is_some_and(|map| {
+                map.data.iter().all(BTreeMap::is_empty) && map.binary_data.iter().all(BTreeMap::is_empty)
+            }),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn typed_and_untyped_objects_belong_to_the_same_row() {
+        for (namespace, name, left, field, expected) in [
+            ("kube-system", "kontiki-cluster-ca", "", "data", Some("cluster-ca")),
+            ("kube-system", "kube-scheduler", "", "data", None),
+            ("shop", "kontiki-cluster-ca", "", "data", None),
+            ("kube-node-lease", "n", "", "unknown", Some("departed-nodes")),
+            ("kube-node-lease", "n", "true", "data", Some("departed-nodes")),
+            ("kube-node-lease", "n", "false", "data", None),
+            ("kube-node-lease", "n", "", "binaryData", None),
+        ] {
+            let metadata =
+                json!({"namespace": namespace, "name": name, "labels": {api::identity::LEFT_LABEL: left}});
+            let tree = json!({"kind": "ConfigMap", "metadata": metadata, field: {"k": "YQ=="}});
+            let typed = Arc::new(serde_json::from_value::<ConfigMap>(tree.clone()).unwrap());
+            for row in TABLE {
+                let accepted =
+                    [accept(row, typed.clone()).is_some(), row.accept(Arc::new(tree.clone())).is_some()];
+                assert_eq!(accepted, [expected == Some(row.id); 2], "{} {tree}", row.id);
+            }
         }
     }
 }

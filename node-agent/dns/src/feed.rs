@@ -61,7 +61,7 @@ impl Feed {
         let mut namespaces =
             Followed::new(table::NAMESPACE, self.informers.get(), |_: &Namespace| Some(json!(true)));
         let mut maps = Followed::new(table::CONFIG, self.informers.select(selection), |map: &ConfigMap| {
-            DNS.accept(Arc::new(map.clone())).map(|map| json!(map.data))
+            client::protected::accept(&DNS, Arc::new(map.clone())).map(|map| json!(map.data))
         });
         let mut pods: Option<Followed<Pod>> = None;
         let everything = async {

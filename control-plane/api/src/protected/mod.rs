@@ -4,7 +4,7 @@
 //! trusts. Each [`Row`] selects such objects, and says who may write them, whether they are secret, and when a restore may touch them.
 //!
 //! The registry checks every write against the table, in addition to authorization. Code that takes authority from an object asks for a
-//! [`Protected`] value, which only [`Row::accept`] produces, so it cannot rely on an object that the registry does not guard.
+//! [`Protected`] value, which only a [`Row`] produces, so it cannot rely on an object that the registry does not guard.
 
 mod table;
 #[cfg(test)]
@@ -12,7 +12,6 @@ mod tests;
 
 use std::{ops::Deref, sync::Arc};
 
-use serde::Serialize;
 use serde_json::Value;
 
 pub use self::table::*;
@@ -99,6 +98,40 @@ impl<T> Deref for Protected<T> {
     }
 }
 
+/// The fields by which a row selects an object.
+pub trait Selectable {
+    /// Whether the object has this kind.
+    fn is_kind(&self, kind: &str) -> bool;
+    /// The namespace, or empty.
+    fn namespace(&self) -> &str;
+    /// The name, or empty.
+    fn name(&self) -> &str;
+    /// Whether the marker applies to the object.
+    fn has(&self, marker: Marker) -> bool;
+}
+
+impl Selectable for Value {
+    fn is_kind(&self, kind: &str) -> bool {
+        self["kind"] == kind
+    }
+
+    fn namespace(&self) -> &str {
+        meta::namespace(self)
+    }
+
+    fn name(&self) -> &str {
+        meta::name(self)
+    }
+
+    fn has(&self, marker: Marker) -> bool {
+        let is_empty = |field: &str| self[field].as_object().is_none_or(serde_json::Map::is_empty);
+        match marker {
+            Marker::Label(key, value) => meta::label(self, key) == Some(value),
+            Marker::NoData => is_empty("data") && is_empty("binaryData"),
+        }
+    }
+}
+
 /// The user who makes a write.
 pub trait Requester {
     /// The user name.
@@ -144,20 +177,23 @@ pub fn forbidding_row(
 
 impl Row {
     /// The object, if it belongs to this row. It must have been read from the cluster.
-    pub fn accept<T: Serialize>(&self, object: Arc<T>) -> Option<Protected<T>> {
-        let tree = serde_json::to_value(&*object).ok()?;
-        let belongs = tree["kind"] == self.kind && row_of(self.group, self.resource, &tree) == Some(self);
-        belongs.then_some(Protected(object))
+    pub fn accept(&self, object: Arc<Value>) -> Option<Protected<Value>> {
+        self.contains(&*object).then_some(Protected(object))
     }
 
-    fn selects(&self, object: &Value) -> bool {
-        let is_empty = |field: &str| object[field].as_object().is_none_or(serde_json::Map::is_empty);
-        let has = |marker: &Marker| match *marker {
-            Marker::Label(key, value) => meta::label(object, key) == Some(value),
-            Marker::NoData => is_empty("data") && is_empty("binaryData"),
-        };
-        matches(self.namespace, meta::namespace(object))
-            && (matches(self.name, meta::name(object)) || self.markers.iter().any(has))
+    /// Like [`accept`](Self::accept), for a typed object. `fields` must describe it: use `kontiki_client::protected::accept`.
+    pub fn accept_typed<T>(&self, object: &Arc<T>, fields: &dyn Selectable) -> Option<Protected<T>> {
+        self.contains(fields).then(|| Protected(Arc::clone(object)))
+    }
+
+    fn contains(&self, object: &dyn Selectable) -> bool {
+        object.is_kind(self.kind)
+            && rows_of(self.group, self.resource).find(|row| row.selects(object)) == Some(self)
+    }
+
+    fn selects(&self, object: &dyn Selectable) -> bool {
+        matches(self.namespace, object.namespace())
+            && (matches(self.name, object.name()) || self.markers.iter().any(|marker| object.has(*marker)))
     }
 
     fn is_writer(&self, requester: &dyn Requester, name: &str) -> bool {

@@ -71,7 +71,7 @@ async fn reserve(client: &Client, node: &Node) -> Result<Option<String>, Error> 
     let key = |node: &Node| annotation(&node.metadata, JOIN_KEY).map(str::to_owned);
     // A machine that has left may have kept its certificate, and could pass for the next one of its name.
     let left = client.find::<ConfigMap>(LEFT_NAMESPACE, name).await?;
-    let left = left.and_then(|map| DEPARTED_NODES.accept(Arc::new(map)));
+    let left = left.and_then(|map| client::protected::accept(&DEPARTED_NODES, Arc::new(map)));
     if left.as_ref().is_some_and(|left| annotation(&left.metadata, JOIN_KEY) != key(node).as_deref()) {
         return Ok(Some(format!(
             "another machine was the node {name} and may still have its certificate: choose another name, or free this one \

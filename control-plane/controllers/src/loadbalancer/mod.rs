@@ -137,7 +137,7 @@ impl Controller {
         let version = map.as_ref().and_then(|map| map.metadata.resource_version.clone());
         let mut known = self.table.lock();
         if known.0 != version {
-            let map = map.and_then(|map| TRAFFIC_CLAIMS.accept(map));
+            let map = map.and_then(|map| client::protected::accept(&TRAFFIC_CLAIMS, map));
             *known = (
                 version,
                 Arc::new(traffic_claims::parse(claims::text(map.as_ref(), traffic_claims::CLAIMS))),

@@ -165,7 +165,10 @@ mod tests {
 
     fn pools(data: Value) -> Pools {
         let map = json!({"metadata": {"namespace": NAMESPACE, "name": NAME}, "data": data});
-        Pools::read(ADDRESS_POOLS.accept(Arc::new(serde_json::from_value(map).unwrap())).as_ref())
+        Pools::read(
+            client::protected::accept(&ADDRESS_POOLS, Arc::new(serde_json::from_value(map).unwrap()))
+                .as_ref(),
+        )
     }
 
     /// With the address of a pool, unless that is empty.

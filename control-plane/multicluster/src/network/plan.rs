@@ -158,7 +158,8 @@ mod tests {
         assert_eq!(counts, [740, 740, 740, 740, 40]);
         let map = remote_nodes::config_map(&believed);
         assert!(map.data.iter().flatten().map(|(_, text)| text.len()).sum::<usize>() < 1 << 20);
-        let accepted = api::protected::REMOTE_NODES.accept(std::sync::Arc::new(map)).unwrap();
+        let accepted =
+            client::protected::accept(&api::protected::REMOTE_NODES, std::sync::Arc::new(map)).unwrap();
         assert_eq!(remote_nodes::read(&accepted), believed);
     }
 

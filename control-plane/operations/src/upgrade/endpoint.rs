@@ -84,8 +84,10 @@ impl Endpoint {
         let config_maps = GroupVersionResource::new("", "v1", "configmaps");
         let target = Target::new(config_maps, cluster_info::NAMESPACE, cluster_info::NAME);
         let cluster_info = self.registry.get(&target, "").await?;
-        let cluster_info =
-            CLUSTER_INFO.accept(Arc::new(serde_json::from_slice(&cluster_info).map_err(Status::internal)?));
+        let cluster_info = client::protected::accept(
+            &CLUSTER_INFO,
+            Arc::new(serde_json::from_slice(&cluster_info).map_err(Status::internal)?),
+        );
         let instruction = Instruction {
             target: upgrade.target_of(&machine),
             spec: Spec { machines: Default::default(), backup: String::new(), ..upgrade.spec.clone() },

@@ -385,7 +385,9 @@ fn on_a_node_with(options: Options, claims: Option<&str>) -> Planner {
     let data = json!({"claims": claims.unwrap_or_default(), "ingress-port-namespaces": "edge"});
     let row = api::protected::TRAFFIC_CLAIMS;
     let map = json!({"metadata": {"namespace": row.namespace, "name": row.name}, "data": data});
-    planner.put_claims(claims.and(row.accept(Arc::new(serde_json::from_value(map).unwrap()))).as_ref());
+    planner.put_claims(
+        claims.and(client::protected::accept(&row, Arc::new(serde_json::from_value(map).unwrap()))).as_ref(),
+    );
     planner
 }
 
