@@ -47,8 +47,9 @@ const SERVICE_ACCOUNT_PREFIX: &str = "system:serviceaccount:";
 
 /// Whether a user or group name belongs to Kontiki's own components. Neither a token webhook nor a signing request can claim one.
 pub fn is_internal(name: &str) -> bool {
-    matches!(name, "system:apiserver" | "kube-apiserver-kubelet-client")
+    matches!(name, "system:apiserver" | "system:clusterset" | "kube-apiserver-kubelet-client")
         || ["system:kontiki:", "system:bootstrappers:kontiki:"].iter().any(|prefix| name.starts_with(prefix))
+        || matches!(service_account_of(name), Some(("kube-system", account)) if account.starts_with("kontiki-"))
 }
 
 /// Whether a user or group name is reserved for the cluster, so that a JWT issuer cannot claim it.

@@ -115,3 +115,25 @@ fn a_work_cannot_write_protected_data_on_a_member() {
         );
     }
 }
+
+#[test]
+fn writers_are_internal_identities_unless_kubernetes_has_them() {
+    let upstream = [
+        "system:kube-scheduler",
+        "kube-scheduler",
+        "kube-controller-manager",
+        "bootstrap-signer",
+        "certificate-controller",
+        "node-controller",
+        "root-ca-cert-publisher",
+    ];
+    for writer in TABLE.iter().flat_map(|row| row.writers) {
+        let (name, subject) = match *writer {
+            Writer::User(name) | Writer::Group(name) => (name, name.to_owned()),
+            Writer::Controller(name) => (name, identity::service_account_user("kube-system", name)),
+            Writer::Plugin(name) => (name, format!("system:kontiki:plugin:{name}")),
+            Writer::Authorized | Writer::Node | Writer::NodePermission(..) => continue,
+        };
+        assert_eq!(identity::is_internal(&subject), !upstream.contains(&name), "{subject}");
+    }
+}
