@@ -15,7 +15,17 @@ pub fn accept<K: Object>(row: &Row, object: Arc<K>) -> Option<Protected<K>> {
 impl Client {
     /// Reads the object of a row that names exactly one.
     pub async fn protected<K: Object>(&self, row: &Row) -> Result<Option<Protected<K>>, Error> {
-        Ok(self.find::<K>(row.namespace, row.name).await?.and_then(|object| accept(row, Arc::new(object))))
+        self.find_protected(row, row.namespace, row.name).await
+    }
+
+    /// Reads one of the objects of a row.
+    pub async fn find_protected<K: Object>(
+        &self,
+        row: &Row,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Option<Protected<K>>, Error> {
+        Ok(self.find::<K>(namespace, name).await?.and_then(|object| accept(row, Arc::new(object))))
     }
 
     /// Lists the objects of a row that is confined to one namespace.
@@ -32,7 +42,12 @@ impl Client {
 impl<K: Object> Informer<K> {
     /// The cached object of a row that names exactly one.
     pub fn protected(&self, row: &Row) -> Option<Protected<K>> {
-        accept(row, self.find(row.namespace, row.name)?)
+        self.find_protected(row, row.namespace, row.name)
+    }
+
+    /// One of the cached objects of a row.
+    pub fn find_protected(&self, row: &Row, namespace: &str, name: &str) -> Option<Protected<K>> {
+        accept(row, self.find(namespace, name)?)
     }
 }
 

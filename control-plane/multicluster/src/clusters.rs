@@ -2,7 +2,11 @@
 
 use std::{collections::BTreeMap, net::IpAddr};
 
-use client::{Informer, Informers, informer::Selection};
+use client::{
+    Informer, Informers,
+    informer::Selection,
+    protected::{self, CLUSTER_PROFILES},
+};
 use ipnet::IpNet;
 use jiff::Timestamp;
 
@@ -73,12 +77,16 @@ impl Clusters {
 
     /// The member with this name.
     pub fn get(&self, name: &str) -> Option<Cluster> {
-        Cluster::of(&*self.profiles.find(NAMESPACE, name)?)
+        Cluster::of(&*self.profiles.find_protected(&CLUSTER_PROFILES, NAMESPACE, name)?)
     }
 
     /// All members, by name.
     pub fn list(&self) -> Vec<Cluster> {
-        self.profiles.list().iter().filter_map(|profile| Cluster::of(profile)).collect()
+        self.profiles
+            .list()
+            .into_iter()
+            .filter_map(|profile| Cluster::of(&*protected::accept(&CLUSTER_PROFILES, profile)?))
+            .collect()
     }
 
     /// The member that wrote the objects of a namespace at the hub. Ignore objects that have none.

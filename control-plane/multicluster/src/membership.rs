@@ -3,6 +3,7 @@
 use client::{
     Client, Error,
     grpc::{ClientTls, ConnectError, Remote, Token},
+    protected::MEMBERSHIP,
 };
 use k8s_openapi::{ByteString, api::core::v1::Secret, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -50,7 +51,12 @@ impl Membership {
     }
 
     pub(crate) async fn read(client: &Client) -> Result<Option<Self>, Error> {
-        client.find::<Secret>(NAMESPACE, NAME).await?.as_ref().map(Self::of).transpose()
+        client
+            .find_protected::<Secret>(&MEMBERSHIP, NAMESPACE, NAME)
+            .await?
+            .as_deref()
+            .map(Self::of)
+            .transpose()
     }
 
     pub(crate) async fn create(&self, client: &Client) -> Result<(), Error> {

@@ -94,7 +94,11 @@ struct Runtime {
 impl Runtime {
     /// The membership, with the UID of its Secret.
     fn membership(&self) -> Option<(String, Membership)> {
-        let secret = self.secret.find(membership::NAMESPACE, membership::NAME)?;
+        let secret = self.secret.find_protected(
+            &api::protected::MEMBERSHIP,
+            membership::NAMESPACE,
+            membership::NAME,
+        )?;
         let read = Membership::of(&secret)
             .inspect_err(|_| warn!("the Secret of the cluster set cannot be understood"));
         Some((refs::uid(&*secret).to_owned(), read.ok()?))

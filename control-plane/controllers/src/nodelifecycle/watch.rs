@@ -2,7 +2,13 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use client::{Client, Error, Informer, ObjectKey, Queue, clock, error::chain, neighbors, refs};
+use client::{
+    Client, Error, Informer, ObjectKey, Queue, clock,
+    error::chain,
+    neighbors,
+    protected::{self, HEARTBEATS},
+    refs,
+};
 use futures::{StreamExt as _, stream};
 use k8s_openapi::api::{coordination::v1::Lease, core::v1::Node};
 use parking_lot::Mutex;
@@ -70,7 +76,9 @@ impl Watch {
     fn look(&self, monitor: &mut Monitor, is_current: bool) -> Option<Plan> {
         // Both are sorted by name, so one walk pairs them.
         let (nodes, leases) = (self.nodes.list(), self.leases.in_namespace(LEASES));
-        let mut leases = leases.iter().map(Arc::as_ref).peekable();
+        let leases: Vec<_> =
+            leases.into_iter().filter_map(|lease| protected::accept(&HEARTBEATS, lease)).collect();
+        let mut leases = leases.iter().map(|lease| &**lease).peekable();
         let mut observed: Vec<(&Node, Option<&Lease>)> = Vec::with_capacity(nodes.len());
         for node in nodes.iter().map(Arc::as_ref) {
             let name = refs::name(node);

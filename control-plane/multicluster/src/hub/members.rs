@@ -9,6 +9,7 @@ use client::{
     Client, Error, clock,
     driver::{After, Reconcile},
     neighbors::annotation,
+    protected::MEMBER_HEARTBEATS,
     refs,
 };
 use k8s_openapi::api::{
@@ -224,8 +225,9 @@ impl Controller {
         } else if !is_admitted {
             return self.clean_up(name).await;
         } else {
-            let lease = self.client.find::<Lease>(&namespace_of(name), MEMBER).await?;
-            if lease.is_some_and(|lease| label(&lease, LEAVING_LABEL).is_some()) {
+            let lease =
+                self.client.find_protected::<Lease>(&MEMBER_HEARTBEATS, &namespace_of(name), MEMBER).await?;
+            if lease.is_some_and(|lease| label(&*lease, LEAVING_LABEL).is_some()) {
                 delete::<ClusterProfile>(&self.client, NAMESPACE, name).await?;
                 return self.clean_up(name).await;
             }

@@ -1,6 +1,6 @@
 //! Writes health, and what members report in their Leases, into the ClusterProfiles.
 
-use client::{Client, Informer, clock, error::chain, refs};
+use client::{Client, Informer, clock, error::chain, protected::MEMBER_HEARTBEATS, refs};
 use k8s_openapi::{api::coordination::v1::Lease, apimachinery::pkg::apis::meta::v1::Time};
 use serde_json::json;
 use tokio::time::Instant;
@@ -20,18 +20,20 @@ pub(super) async fn maintain(
 ) {
     profiles.wait_synced().await;
     leases.wait_synced().await;
+    let missing = Lease::default();
     let mut health = Health::new(&hub, Instant::now());
     loop {
         let (mut members, mut objects) = (Vec::new(), Vec::new());
         for profile in profiles.list() {
             let Some(Cluster { name, is_healthy, .. }) = Cluster::of(&profile) else { continue };
-            let lease = leases.find(&namespace_of(&name), MEMBER).unwrap_or_default();
-            let renewed = lease.spec.as_ref().and_then(|spec| Some(spec.renew_time.as_ref()?.0));
+            let lease = leases.find_protected(&MEMBER_HEARTBEATS, &namespace_of(&name), MEMBER);
+            let renewed = lease.as_ref().and_then(|lease| Some(lease.spec.as_ref()?.renew_time.as_ref()?.0));
             members.push(Observation { name, renewed, is_healthy });
             objects.push((profile, lease));
         }
         for ((profile, lease), is_healthy) in objects.into_iter().zip(health.step(&members, Instant::now())) {
-            let status = status_of(profile.status.clone(), &lease, is_healthy, clock::time());
+            let lease = lease.as_deref().unwrap_or(&missing);
+            let status = status_of(profile.status.clone(), lease, is_healthy, clock::time());
             if status == profile.status {
                 continue;
             }

@@ -164,8 +164,15 @@ impl Controller {
         }
         let current = self.mirror.protected(&api::protected::REMOTE_NODES);
         let mut claims = current.as_ref().map(remote_nodes::read).unwrap_or_default();
-        for network in self.networks.list().iter().filter(|one| one.metadata.name.as_deref() == Some(NAME)) {
-            if let Some(writer) = clusters.writer_of(client::refs::namespace(&**network)) {
+        let accept = |network| client::protected::accept(&api::protected::CLUSTER_NETWORKS, network);
+        for network in self
+            .networks
+            .list()
+            .into_iter()
+            .filter_map(accept)
+            .filter(|one| one.metadata.name.as_deref() == Some(NAME))
+        {
+            if let Some(writer) = clusters.writer_of(client::refs::namespace(&*network)) {
                 claims.entry(writer.name).or_default().nodes.clone_from(&network.spec.nodes);
             }
         }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use client::{Client, PluginError};
+use client::{Client, PluginError, protected::SERVERS};
 use k8s_openapi::{
     ByteString,
     api::{
@@ -25,7 +25,7 @@ const DATA: &str = "inventory";
 pub(super) async fn list(client: &Client) -> Result<BTreeMap<String, Inventory>, PluginError> {
     let mut all = BTreeMap::new();
     let secrets = client.list::<Secret>(NAMESPACE, LABEL).await?;
-    let leases = client.list::<Lease>(NAMESPACE, "").await?;
+    let leases = client.list_protected::<Lease>(&SERVERS, "").await?;
     let exists =
         |owner: &OwnerReference| leases.iter().any(|lease| lease.metadata.uid.as_ref() == Some(&owner.uid));
     for secret in secrets {

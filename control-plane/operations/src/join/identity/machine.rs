@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use client::{Client, error::chain};
+use client::{Client, error::chain, protected::HEARTBEATS};
 use k8s_openapi::api::{coordination::v1::Lease, core::v1::Node};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -188,7 +188,8 @@ pub(super) fn generation(node: &Node) -> u64 {
 }
 
 async fn last_renewal(api: &Client, name: &str) -> Result<Option<jiff::Timestamp>, client::Error> {
-    Ok(api.find::<Lease>("kube-node-lease", name).await?.and_then(|lease| Some(lease.spec?.renew_time?.0)))
+    let lease = api.find_protected::<Lease>(&HEARTBEATS, HEARTBEATS.namespace, name).await?;
+    Ok(lease.and_then(|lease| Some(lease.spec.as_ref()?.renew_time.as_ref()?.0)))
 }
 
 pub(super) fn ownership(data_dir: &Path) -> Option<Ownership> {
