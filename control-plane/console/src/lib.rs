@@ -60,6 +60,11 @@ pub use self::{files::Files, oidc::OidcOptions};
 /// The usual port of the console.
 pub const PORT: u16 = api::listeners::CONSOLE.port;
 
+/// The method and path of each request that the console's port answers itself. Other requests are for files or for the API server.
+pub fn routes() -> impl Iterator<Item = (&'static str, &'static str)> {
+    site::ROUTES.into_iter().map(|(method, path, _)| (method, path))
+}
+
 /// What a console is started with.
 #[derive(Clone, Debug, Default)]
 pub struct Options {

@@ -30,10 +30,25 @@ type Response = http::Response<Body>;
 
 /// The first segments of the paths that are no files. What of them a browser may reach, the API server decides.
 const NOT_FILES: [&str; 6] = ["api", "apis", "console", "kontiki", "openapi", "version"];
-/// `kontiki console` asks for it before it sends a browser here.
-const PING: &str = "/console/v1/ping";
 const SESSION: &str = "/console/v1/session";
-const SIGN_IN: &str = "/console/v1/sign-in";
+/// The requests that the console answers itself.
+pub(crate) const ROUTES: [(&str, &str, Route); 5] = [
+    // `kontiki console` asks for it before it sends a browser here.
+    ("GET", "/console/v1/ping", Route::Ping),
+    ("GET", "/console/v1/sign-in", Route::DescribeSignIn),
+    ("POST", SESSION, Route::SignIn),
+    ("GET", SESSION, Route::DescribeSession),
+    ("DELETE", SESSION, Route::SignOut),
+];
+
+#[derive(Clone, Copy)]
+pub(crate) enum Route {
+    Ping,
+    DescribeSignIn,
+    SignIn,
+    DescribeSession,
+    SignOut,
+}
 
 /// What answers on the console's port.
 pub(crate) struct Site {
@@ -100,19 +115,22 @@ impl Site {
         request: Request<Incoming>,
     ) -> Result<Response, Status> {
         headers::check_origin(&request, origin)?;
-        let (method, path) = (request.method().clone(), request.uri().path().to_owned());
-        match (method.as_str(), path.as_str()) {
-            ("GET", PING) => return Ok(in_json(&json!({}))),
-            ("GET", SIGN_IN) => return self.describe_sign_in().await,
-            ("POST", SESSION) => return self.sign_in(origin, request).await,
-            _ => {}
+        let requested = (request.method().as_str(), request.uri().path());
+        let route = ROUTES
+            .into_iter()
+            .find_map(|(method, path, route)| (requested == (method, path)).then_some(route));
+        match route {
+            Some(Route::Ping) => return Ok(in_json(&json!({}))),
+            Some(Route::DescribeSignIn) => return self.describe_sign_in().await,
+            Some(Route::SignIn) => return self.sign_in(origin, request).await,
+            Some(Route::DescribeSession | Route::SignOut) | None => {}
         }
         let secrets = headers::secrets(request.headers()).ok_or_else(signed_out)?;
         let (record, caller) = self.check(&secrets).await?;
         peer.permit.belongs_to(&caller);
-        match (method.as_str(), path.as_str()) {
-            ("GET", SESSION) => Ok(in_json(&self.describe(&caller, record.expires))),
-            ("DELETE", SESSION) => self.sessions.end(&record).await.map(|()| in_json(&json!({}))),
+        match route {
+            Some(Route::DescribeSession) => Ok(in_json(&self.describe(&caller, record.expires))),
+            Some(Route::SignOut) => self.sessions.end(&record).await.map(|()| in_json(&json!({}))),
             _ => Ok(self.pass_on(peer, secrets, &record.credential, request).await),
         }
     }

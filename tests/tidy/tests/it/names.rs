@@ -66,6 +66,8 @@ const RULES: &[Rule] = &[
             "control-plane/apiserver/src/dialer/tunnels.rs",
             // Opens TCP connections for tonic.
             "store/client/src/remote/tls.rs",
+            // Tests that call ports with HTTP/2, which gRPC requires.
+            "control-plane/src/testing/secrecy_tests/",
             "tests/",
             "/tests.rs",
         ],

@@ -1,6 +1,11 @@
 //! Invariant C9 on every route: plants markers in a Secret and in its copy, and looks for them in all responses and audit records.
 //!
-//! The requests are generated from the catalog, the registered endpoints and the gRPC descriptors, so they include any new route.
+//! The requests are generated from the catalog, the registered endpoints, the console's routes and the gRPC descriptors, so they
+//! include any new route.
+
+mod browser;
+mod connection;
+mod store_ports;
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -18,6 +23,7 @@ use registry::{Caller, Resource};
 use serde_json::{Value, json};
 use tower::ServiceExt as _;
 
+use self::browser::Browser;
 use crate::{ControlPlane, tests::until};
 
 const OLD: &str = "marker-replaced";
@@ -30,6 +36,8 @@ const WORKS: &str = "/apis/multicluster.kontiki.io/v1alpha1/namespaces/shop/work
 const NAME: &str = "shop.db";
 /// Users and their roles in the namespace. Only the first has the verb `history` on Secrets.
 const TENANTS: [(&str, &str); 3] = [("owner", "cluster-admin"), ("editor", "edit"), ("viewer", "view")];
+/// Each user has a twin with this suffix who uses the console, so that the two do not share a rate limit.
+const IN_CONSOLE: &str = "@console";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
@@ -72,6 +80,8 @@ async fn c9_no_route_leaks_a_secret_or_reads_it_unaudited() {
     let builder = ControlPlane::builder().in_memory().crd(work_definition()).configure(|options| {
         options.audit.policy_file = Some(policy);
         options.audit.log_path = Some(log.clone());
+        options.console_listen = Some(([127, 0, 0, 1], 0).into());
+        options.console_files = Some(console::Files::Embedded(&[("index.html", b"page")]));
     });
     let server = builder.start().await.unwrap();
     let (api, access) = (server.api(), server.api().access());
@@ -81,14 +91,14 @@ async fn c9_no_route_leaks_a_secret_or_reads_it_unaudited() {
     let tenants = TENANTS.map(|(user, _)| Caller::new(user, &[]));
     let others = [admin(), Caller::new("stranger", &[]), Caller::new("system:node:n", &["system:nodes"])];
     let everyone = [tenants.clone(), others].concat();
-    let mut sightings = sweep(&api, &probes, Phase::Replaced, &everyone).await;
+    let mut sightings = sweep(&server, &probes, Phase::Replaced, &everyone).await;
     let purge = format!("/kontiki/v1/purge?resource=secrets&namespace=shop&name={NAME}");
     access.json(&admin(), Method::POST, &purge, None).await.unwrap();
-    sightings.extend(sweep(&api, &probes, Phase::Purged, &everyone).await);
+    sightings.extend(sweep(&server, &probes, Phase::Purged, &everyone).await);
     access.json(&admin(), Method::DELETE, "/api/v1/namespaces/shop", None).await.unwrap();
     until(async || access.registry().namespace_created("shop").await.unwrap().is_none()).await;
     create_namespace(&access).await;
-    sightings.extend(sweep(&api, &probes, Phase::NextTenant, &tenants[..1]).await);
+    sightings.extend(sweep(&server, &probes, Phase::NextTenant, &tenants[..1]).await);
     server.stop().await.unwrap();
 
     let failures = failures(&sightings, &std::fs::read_to_string(log).unwrap());
@@ -99,7 +109,7 @@ impl Sighting {
     fn is_permitted(&self) -> bool {
         let is_history = self.label.contains("/kontiki/v1/");
         let is_explicit = !is_history || self.label.contains("/at/") || self.label.contains(NAME);
-        let may_read = match self.user.as_str() {
+        let may_read = match self.user.trim_end_matches(IN_CONSOLE) {
             "admin" | "owner" => is_explicit,
             "editor" => !is_history,
             _ => false,
@@ -150,6 +160,11 @@ fn failures(sightings: &[Sighting], audit_log: &str) -> Vec<String> {
             }
         }
     }
+    for marker in [OLD, CURRENT] {
+        if !sightings.iter().any(|one| one.marker == marker && one.user.ends_with(IN_CONSOLE)) {
+            failures.push(format!("no user can read {marker} in the console"));
+        }
+    }
     if !audit_log.contains("responseObject") {
         failures.push("the audit log records no objects at all".to_owned());
     }
@@ -187,7 +202,8 @@ async fn write(access: &Access, method: Method, path: &str, object: Value) -> i6
 async fn create_namespace(access: &Access) {
     write(access, Method::POST, "/api/v1/namespaces", json!({"metadata": {"name": "shop"}})).await;
     for (user, role) in TENANTS {
-        let binding = json!({"metadata": {"name": user}, "subjects": [{"kind": "User", "name": user}],
+        let binding = json!({"metadata": {"name": user}, "subjects": [{"kind": "User", "name": user},
+            {"kind": "User", "name": format!("{user}{IN_CONSOLE}")}],
             "roleRef": {"kind": "ClusterRole", "name": role}});
         write(
             access,
@@ -245,6 +261,8 @@ async fn probes(api: &apiserver::Handle, revisions: &Revisions) -> Vec<Probe> {
         }
         probes.push(get(&format!("{path}?version=v1&resource=secrets&namespace=shop&all=true&q=db")));
     }
+    // Last, because one of them signs out.
+    probes.extend(console::routes().map(|(method, path)| rest(method.parse().unwrap(), path, "")));
     probes
 }
 
@@ -309,18 +327,22 @@ fn grpc_probes(row: &Resource, revisions: &Revisions) -> Vec<Probe> {
             let uri = format!("/{}/{}", method.parent_service().full_name(), method.name());
             for message in messages(&method.input(), &values) {
                 let bytes = DynamicMessage::deserialize(method.input(), message).unwrap().encode_to_vec();
-                let length = u32::try_from(bytes.len()).unwrap().to_be_bytes();
                 probes.push(Probe {
                     method: Method::POST,
                     uri: uri.clone(),
                     content_type: "application/grpc",
-                    body: [&[0][..], &length[..], &bytes[..]].concat().into(),
+                    body: grpc_frame(&bytes),
                     label: format!("{uri} of {} at {revision}", row.plural),
                 });
             }
         }
     }
     probes
+}
+
+fn grpc_frame(message: &[u8]) -> Bytes {
+    let length = u32::try_from(message.len()).unwrap().to_be_bytes();
+    [&[0][..], &length[..], message].concat().into()
 }
 
 /// Fills the fields of a message by their names. There is one message for each alternative of a `oneof`.
@@ -348,19 +370,24 @@ fn messages(descriptor: &MessageDescriptor, values: &Value) -> Vec<Value> {
     messages
 }
 
-async fn sweep(api: &apiserver::Handle, probes: &[Probe], phase: Phase, users: &[Caller]) -> Vec<Sighting> {
+/// Sends every probe as every user, to the API server and then to the console's port.
+async fn sweep(server: &ControlPlane, probes: &[Probe], phase: Phase, users: &[Caller]) -> Vec<Sighting> {
+    let api = server.api();
     let as_user = async |user: &Caller| {
         let mut sightings = Vec::new();
-        for (index, probe) in probes.iter().enumerate() {
-            let audit_id = format!("{phase:?}-{index}");
-            let response =
-                tokio::time::timeout(Duration::from_secs(60), send(api, user, probe.clone(), &audit_id))
-                    .await;
-            let response = response
-                .unwrap_or_else(|_| panic!("{phase:?}: {} does not end for {}", probe.label, user.user));
-            for marker in markers(&response) {
-                let (user, label, audit_id) = (user.user.clone(), probe.label.clone(), audit_id.clone());
-                sightings.push(Sighting { phase, user, marker, label, audit_id });
+        let twin = Caller { user: format!("{}{IN_CONSOLE}", user.user), ..user.clone() };
+        for (user, in_console) in [(user, false), (&twin, true)] {
+            let mut browser = if in_console { Some(Browser::sign_in(server, user).await) } else { None };
+            for (index, probe) in probes.iter().enumerate() {
+                let sending =
+                    Box::pin(send(&api, browser.as_mut(), user, probe.clone(), format!("{phase:?}-{index}")));
+                let (response, audit_id) = tokio::time::timeout(Duration::from_secs(60), sending)
+                    .await
+                    .unwrap_or_else(|_| panic!("{phase:?}: {} does not end for {}", probe.label, user.user));
+                for marker in markers(&response) {
+                    let (user, label, audit_id) = (user.user.clone(), probe.label.clone(), audit_id.clone());
+                    sightings.push(Sighting { phase, user, marker, label, audit_id });
+                }
             }
         }
         sightings
@@ -372,16 +399,29 @@ async fn sweep(api: &apiserver::Handle, probes: &[Probe], phase: Phase, users: &
         .collect()
 }
 
-/// Returns the headers, body and trailers of the response as text.
-async fn send(api: &apiserver::Handle, user: &Caller, probe: Probe, audit_id: &str) -> String {
+/// Returns the headers, body and trailers of the response as text, and its audit ID.
+async fn send(
+    api: &apiserver::Handle,
+    browser: Option<&mut Browser>,
+    user: &Caller,
+    probe: Probe,
+    mut audit_id: String,
+) -> (String, String) {
     let is_watch = probe.uri.to_lowercase().contains("watch");
     let request = http::Request::builder().method(probe.method).uri(probe.uri);
     let request = request
         .header("content-type", probe.content_type)
-        .header("audit-id", audit_id)
+        .header("audit-id", &audit_id)
         .body(probe.body)
         .unwrap();
-    let response = if probe.content_type == "application/grpc" {
+    let response = if let Some(browser) = browser {
+        let response = browser.send(request).await;
+        // The console does not let a browser choose the ID.
+        if let Some(id) = response.headers().get("audit-id") {
+            audit_id = id.to_str().unwrap().to_owned();
+        }
+        response.map(tonic::body::Body::new)
+    } else if probe.content_type == "application/grpc" {
         let request = request.map(|body| tonic::body::Body::new(Full::new(body)));
         api.local_channel(user.clone()).oneshot(request).await.unwrap()
     } else {
@@ -398,5 +438,5 @@ async fn send(api: &apiserver::Handle, user: &Caller, probe: Probe, audit_id: &s
             None => text.push_str(&format!("{frame:?}")),
         }
     }
-    text
+    (text, audit_id)
 }
