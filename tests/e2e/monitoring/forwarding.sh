@@ -59,12 +59,15 @@ start_receivers() {
 	receivers+=($!)
 }
 
+# PID: a process holds its ports and locks until only the zombie of its main thread is left.
+has_exited() { [ ! -e "/proc/$1" ] || [ "$(grep -cE '^(State:\sZ|Threads:\s1$)' "/proc/$1/status")" = 2 ]; }
+
 # Kills the agent, and starts it with the receivers.
 restart_agent() {
 	local pid
 	pid=$(cat "$agent/pid")
 	kill -KILL "$pid"
-	await "the agent has ended" bash -c "! grep -q . /proc/$pid/cmdline"
+	await "the agent has ended" has_exited "$pid"
 	setsid "$kontiki" agent --config "$agent/config.json" --logs-otlp-url "http://$host:14318" \
 		--logs-elasticsearch-url "http://$host:19200" >>"$agent/log" 2>&1 &
 	echo $! >"$agent/pid"
