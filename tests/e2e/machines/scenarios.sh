@@ -103,7 +103,8 @@ a_disk_is_full() {
 	refuses 'trash' page s3 'volume purge' NAME="$volume"
 	delete_database scratch "$volume"
 	await "the volume is in the trash" prints "$volume .*in trash" page s3 'volume list'
-	on s3 'mount -o remount,size=1500M /var/lib'
+	# The server soon releases its reserve of 384 MiB. That must leave the disk below the node's threshold of 15%.
+	on s3 'mount -o remount,size=3G /var/lib'
 	await "the server reports the full disk" prints '\[-\]store-space' on s3 \
 		'cat /dev/zero >>/var/lib/filler || kubectl --kubeconfig /etc/kontiki/kubeconfig get --raw "/readyz?verbose"'
 	await "the node reports DiskPressure" k wait node/s3 --for condition=DiskPressure --timeout 0
