@@ -4,7 +4,12 @@
 //! So, before a restored server serves its first request, such volumes get the reclaim policy `Retain`, and Nodes lose their orders to
 //! erase. The nodes' trash does not replace this: CSI volumes have none, and it cannot know that a policy was changed after the backup.
 
-use std::{collections::BTreeSet, fs, path::Path, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    path::Path,
+    time::Duration,
+};
 
 use api::known_bugs::{self, Bug};
 use api::{Status, meta};
@@ -36,7 +41,7 @@ pub async fn protect(data_dir: &Path, registry: &Registry) -> Result<(), Status>
 }
 
 async fn edit_objects(registry: &Registry, generation: &str) -> Result<(), Status> {
-    let (mut ending, mut claims) = (BTreeSet::new(), BTreeSet::new());
+    let (mut ending, mut claims) = (BTreeSet::new(), BTreeMap::new());
     let mut note_namespace = |namespace: &mut Value| {
         if meta::name(namespace) == "kube-system" {
             namespace["metadata"]["annotations"][GENERATION] = generation.into();
@@ -51,7 +56,8 @@ async fn edit_objects(registry: &Registry, generation: &str) -> Result<(), Statu
     }
     let mut note_claim = |claim: &mut Value| {
         if !meta::is_terminating(claim) && !ending.contains(meta::namespace(claim)) {
-            claims.insert(meta::uid(claim).to_owned());
+            let has_owner = claim["metadata"]["ownerReferences"][0].is_object();
+            claims.insert(meta::uid(claim).to_owned(), has_owner);
         }
     };
     registry.edit_restored("persistentvolumeclaims", &mut note_claim).await?;
@@ -59,16 +65,19 @@ async fn edit_objects(registry: &Registry, generation: &str) -> Result<(), Statu
     registry.edit_restored("nodes", &mut cancel_orders).await
 }
 
-/// `claims` has the UIDs of the claims that are not being deleted.
-fn retain(volume: &mut Value, claims: &BTreeSet<String>) {
+/// `claims` maps the UID of each claim that is not being deleted to whether it has an owner.
+fn retain(volume: &mut Value, claims: &BTreeMap<String, bool>) {
+    // Any object in a chain of owners may have been deleted just before the backup, and a CSI volume has no trash.
+    let is_csi = volume["spec"]["csi"].is_object();
+    let may_be_deleted = |uid: &str| claims.get(uid).is_none_or(|has_owner| *has_owner && is_csi);
     let is_ending = meta::is_terminating(volume)
         || matches!(volume["status"]["phase"].as_str(), Some("Released" | "Failed"))
-        || volume["spec"]["claimRef"]["uid"].as_str().is_some_and(|uid| !claims.contains(uid));
+        || volume["spec"]["claimRef"]["uid"].as_str().is_some_and(may_be_deleted);
     if is_ending && volume["spec"]["persistentVolumeReclaimPolicy"] != "Retain" {
         volume["spec"]["persistentVolumeReclaimPolicy"] = "Retain".into();
         warn!(
             volume = meta::name(volume),
-            "a restored volume was due to be erased; its reclaim policy is now Retain"
+            "a restored volume could have been erased; its reclaim policy is now Retain"
         );
     }
 }
@@ -81,4 +90,26 @@ fn cancel_orders(node: &mut Value) {
         warn!(node = name, volume, "cancelled a restored order to erase a volume; its directory may remain");
         false
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_csi_volume_is_retained_if_the_garbage_collector_could_delete_its_claim() {
+        let claims = BTreeMap::from([("owned".to_owned(), true), ("plain".to_owned(), false)]);
+        for (source, claim, expected) in [
+            ("csi", "owned", "Retain"),
+            ("csi", "plain", "Delete"),
+            ("local", "owned", "Delete"),
+            ("local", "gone", "Retain"),
+        ] {
+            let mut volume = json!({"spec": {source: {}, "claimRef": {"uid": claim}, "persistentVolumeReclaimPolicy": "Delete"}});
+            retain(&mut volume, &claims);
+            assert_eq!(volume["spec"]["persistentVolumeReclaimPolicy"], expected, "{source} {claim}");
+        }
+    }
 }
