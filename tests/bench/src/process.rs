@@ -3,8 +3,8 @@
 use std::{path::Path, process::Command, time::Duration};
 
 use anyhow::Context;
+pub use harness::process::cpu;
 use harness::{kontiki, process::binary};
-use nix::time::{clock_getcpuclockid, clock_gettime};
 use rustix::thread::{CpuSet, sched_setaffinity};
 
 /// CPU time below which a difference is not trusted: servers use some of their own accord.
@@ -13,14 +13,6 @@ pub const CPU_MIN: Duration = Duration::from_millis(50);
 pub const SERVER_CORE: usize = 0;
 /// Core of the generator.
 pub const GENERATOR_CORE: usize = 1;
-
-/// User and system time of a process with all its threads so far, those that ended too. Its clock, and not `/proc/PID/stat`, which
-/// counts hundredths of a second.
-pub fn cpu(pid: u32) -> anyhow::Result<Duration> {
-    let clock = clock_getcpuclockid(nix::unistd::Pid::from_raw(pid.try_into()?));
-    let time = clock.and_then(clock_gettime).with_context(|| format!("CPU time of process {pid}"))?;
-    Ok(time.into())
-}
 
 /// The sum of [`cpu`] over several processes.
 pub fn cpu_of(pids: &[u32]) -> anyhow::Result<Duration> {
@@ -112,22 +104,6 @@ pub fn forget_peak(pid: u32) -> anyhow::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn cpu_time_is_that_of_all_threads_and_finer_than_a_tick() {
-        fn own() -> Duration {
-            cpu(std::process::id()).unwrap()
-        }
-        let before = own();
-        let until = before + Duration::from_millis(3);
-        std::thread::spawn(move || while own() < until {}).join().unwrap();
-        let used = own() - before;
-        assert!(
-            used >= Duration::from_millis(3) && !used.subsec_nanos().is_multiple_of(10_000_000),
-            "{used:?}"
-        );
-        assert!(cpu(u32::MAX).is_err());
-    }
 
     #[test]
     fn memory_is_in_bytes() {

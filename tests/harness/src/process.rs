@@ -5,9 +5,11 @@ use std::{
     net::{Ipv4Addr, TcpListener},
     path::{Path, PathBuf},
     process::{Child, Command, Output, Stdio},
+    time::Duration,
 };
 
 use anyhow::{Context, ensure};
+use nix::time::{clock_getcpuclockid, clock_gettime};
 pub use rustix::process::Signal;
 use rustix::process::{Pid, kill_process};
 
@@ -123,6 +125,14 @@ pub fn kill(pids: &[u32]) -> anyhow::Result<()> {
     })
 }
 
+/// The user and system time of a process, including threads that have exited. It reads the process's clock,
+/// because `/proc/PID/stat` has a resolution of only 10 ms.
+pub fn cpu(pid: u32) -> anyhow::Result<Duration> {
+    let clock = clock_getcpuclockid(nix::unistd::Pid::from_raw(pid.try_into()?));
+    let time = clock.and_then(clock_gettime).with_context(|| format!("CPU time of process {pid}"))?;
+    Ok(time.into())
+}
+
 /// A size in `/proc/PID/status`, such as `VmRSS`, in KiB.
 pub fn memory_kib(pid: impl std::fmt::Display, field: &str) -> anyhow::Result<u64> {
     let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
@@ -143,4 +153,25 @@ pub fn free_ports(count: usize) -> anyhow::Result<Vec<u16>> {
     let listeners: Result<Vec<_>, _> =
         (0..count).map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0))).collect();
     listeners?.iter().map(|listener| Ok(listener.local_addr()?.port())).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cpu_time_is_that_of_all_threads_and_finer_than_a_tick() {
+        fn own() -> Duration {
+            cpu(std::process::id()).unwrap()
+        }
+        let before = own();
+        let until = before + Duration::from_millis(3);
+        std::thread::spawn(move || while own() < until {}).join().unwrap();
+        let used = own() - before;
+        assert!(
+            used >= Duration::from_millis(3) && !used.subsec_nanos().is_multiple_of(10_000_000),
+            "{used:?}"
+        );
+        assert!(cpu(u32::MAX).is_err());
+    }
 }

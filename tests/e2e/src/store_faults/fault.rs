@@ -82,7 +82,7 @@ pub enum Fault {
     FewFiles,
     /// The leader gets no more memory.
     LittleMemory,
-    /// The leader's control group has a fiftieth of a core.
+    /// The leader's control group has CPU time for only a few writes per second.
     CpuQuota,
     /// The leader's control group gets no more memory.
     MemoryQuota,

@@ -9,10 +9,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use harness::process::cpu;
 use rustix::process::Pid;
 
 use crate::store_faults::fault::Scene;
-use crate::store_faults::limits::{POLL, QUOTA_CPU_US, QUOTA_MEMORY, QUOTA_PERIOD_US};
+use crate::store_faults::limits::{
+    POLL, QUOTA_CHANGES_PER_SECOND, QUOTA_CPU_MIN_US, QUOTA_MEMORY, QUOTA_PERIOD_US,
+};
 
 const ROOT: &str = "/sys/fs/cgroup";
 
@@ -54,7 +57,8 @@ struct Group {
 }
 
 impl Group {
-    fn new(quota: Quota) -> anyhow::Result<Self> {
+    /// Creates a group limited to `amount`: microseconds of CPU time per period, or bytes of memory.
+    fn new(quota: Quota, amount: u64) -> anyhow::Result<Self> {
         static MADE: AtomicU64 = AtomicU64::new(0);
         let unified = Path::new(ROOT).join("cgroup.controllers").exists();
         let tree = tree(quota, unified);
@@ -65,19 +69,19 @@ impl Group {
         let path = tree.join(format!("kontiki-faults-{}-{number}", std::process::id()));
         fs::create_dir(&path)?;
         let group = Self { quota, unified, path, process: None };
-        group.limit()?;
+        group.limit(amount)?;
         Ok(group)
     }
 
-    fn limit(&self) -> anyhow::Result<()> {
+    fn limit(&self, amount: u64) -> anyhow::Result<()> {
         let orders = match (self.quota, self.unified) {
-            (Quota::Cpu, true) => vec![("cpu.max", format!("{QUOTA_CPU_US} {QUOTA_PERIOD_US}"))],
+            (Quota::Cpu, true) => vec![("cpu.max", format!("{amount} {QUOTA_PERIOD_US}"))],
             (Quota::Cpu, false) => vec![
                 ("cpu.cfs_period_us", QUOTA_PERIOD_US.to_string()),
-                ("cpu.cfs_quota_us", QUOTA_CPU_US.to_string()),
+                ("cpu.cfs_quota_us", amount.to_string()),
             ],
-            (Quota::Memory, true) => vec![("memory.max", QUOTA_MEMORY.to_string())],
-            (Quota::Memory, false) => vec![("memory.limit_in_bytes", QUOTA_MEMORY.to_string())],
+            (Quota::Memory, true) => vec![("memory.max", amount.to_string())],
+            (Quota::Memory, false) => vec![("memory.limit_in_bytes", amount.to_string())],
         };
         orders.into_iter().try_for_each(|(file, order)| self.tell(file, &order))
     }
@@ -140,16 +144,34 @@ fn tree(quota: Quota, unified: bool) -> PathBuf {
 
 /// What the machine lacks for a quota, if anything.
 pub fn missing(quota: Quota) -> Option<&'static str> {
-    match (Group::new(quota), quota) {
+    let amount = if quota == Quota::Cpu { QUOTA_CPU_MIN_US } else { QUOTA_MEMORY };
+    match (Group::new(quota, amount), quota) {
         (Ok(_), _) => None,
         (Err(_), Quota::Cpu) => Some("the cpu cgroup controller"),
         (Err(_), Quota::Memory) => Some("the memory cgroup controller"),
     }
 }
 
+/// Measures the CPU time per period that a member needs for [`QUOTA_CHANGES_PER_SECOND`].
+///
+/// A fixed quota would test the speed of the machine and the build: where they are slow, every call times out.
+async fn cpu_quota_us(scene: &Scene, at: usize) -> anyhow::Result<u64> {
+    let pid = scene.cluster.pid(at)?.as_raw_nonzero().get().try_into()?;
+    let (cpu_before, changes_before) = (cpu(pid)?, scene.record.changed());
+    scene.changes_go_on("before the quota").await?;
+    let changes = u32::try_from(scene.record.changed() - changes_before)?;
+    let per_second = cpu(pid)?.saturating_sub(cpu_before) / changes * QUOTA_CHANGES_PER_SECOND;
+    let per_period = Duration::from_micros(QUOTA_PERIOD_US).mul_f64(per_second.as_secs_f64());
+    Ok(u64::try_from(per_period.as_micros())?.max(QUOTA_CPU_MIN_US))
+}
+
 /// Holds a member back for a while. It may make do, or be ended and started again; the others go on, and what was acknowledged stands.
 pub async fn strike(scene: &mut Scene, at: usize, quota: Quota) -> anyhow::Result<()> {
-    let mut group = Group::new(quota)?;
+    let amount = match quota {
+        Quota::Cpu => cpu_quota_us(scene, at).await?,
+        Quota::Memory => QUOTA_MEMORY,
+    };
+    let mut group = Group::new(quota, amount)?;
     group.take(scene.cluster.pid(at)?)?;
     let begin = Instant::now();
     while begin.elapsed() < LASTING && !scene.cluster.has_ended(at)? {
