@@ -166,6 +166,23 @@ impl Scene {
         Ok(())
     }
 
+    /// Waits until a member accepts a write or has exited, and restarts it in the second case. Returns whether it did.
+    ///
+    /// A member that ran out of a resource may still be shutting down, so a running process proves nothing.
+    pub async fn restart_if_exited(&mut self, at: usize) -> anyhow::Result<bool> {
+        let deadline = Instant::now() + READY;
+        while let Err(status) = self.cluster.try_write(at, 0).await {
+            if self.cluster.has_ended(at)? {
+                self.seen.add("members that exited for lack of a resource", 1);
+                return self.cluster.spawn(at).map(|()| true);
+            }
+            ensure!(Instant::now() < deadline, "member {at} neither accepts writes nor exits: {status}");
+            tokio::time::sleep(POLL).await;
+        }
+        self.seen.add("members that survived a shortage", 1);
+        Ok(false)
+    }
+
     /// A member must not have ended.
     pub fn ensure_runs(&mut self, at: usize) -> anyhow::Result<()> {
         if self.cluster.has_ended(at)? {

@@ -14,7 +14,7 @@ use rustix::process::Pid;
 
 use crate::store_faults::fault::Scene;
 use crate::store_faults::limits::{
-    POLL, QUOTA_CHANGES_PER_SECOND, QUOTA_CPU_MIN_US, QUOTA_MEMORY, QUOTA_PERIOD_US,
+    POLL, QUOTA_CHANGES_PER_SECOND, QUOTA_CPU_MIN_US, QUOTA_MEMORY, QUOTA_PERIOD_US, READY,
 };
 
 const ROOT: &str = "/sys/fs/cgroup";
@@ -174,17 +174,17 @@ pub async fn strike(scene: &mut Scene, at: usize, quota: Quota) -> anyhow::Resul
     let mut group = Group::new(quota, amount)?;
     group.take(scene.cluster.pid(at)?)?;
     let begin = Instant::now();
-    while begin.elapsed() < LASTING && !scene.cluster.has_ended(at)? {
+    while begin.elapsed() < READY && !scene.cluster.has_ended(at)? {
+        // On a slow machine the member takes longer to reach its memory limit.
+        if begin.elapsed() >= LASTING && group.held_back()? > 0 {
+            break;
+        }
         tokio::time::sleep(POLL).await;
     }
     scene.changes_go_on("while a member is held back").await?;
     scene.seen.add_surely(quota.effect(), group.held_back()?)?;
     drop(group);
-    if scene.cluster.has_ended(at)? {
-        ensure!(quota == Quota::Memory, "member {at} has ended: {}", scene.cluster.last_words(at));
-        scene.seen.add("members that ended for want of something", 1);
-        return scene.cluster.spawn(at);
-    }
-    scene.seen.add("members that made do", 1);
+    let restarted = scene.restart_if_exited(at).await?;
+    ensure!(!restarted || quota == Quota::Memory, "member {at} has ended: {}", scene.cluster.last_words(at));
     Ok(())
 }

@@ -62,10 +62,8 @@ pub async fn strike(scene: &mut Scene, at: usize, scarce: Scarce) -> anyhow::Res
     }
     anyhow::ensure!(ended || has_all || scarce == Scarce::Memory, "member {at} never ran out of {scarce:?}");
     scene.changes_go_on("while a member gets no more").await?;
-    if ended || scene.cluster.has_ended(at)? {
-        scene.seen.add("members that ended for want of something", 1);
-        return scene.cluster.spawn(at);
+    if !ended {
+        scene.cluster.give(at, scarce, usual)?;
     }
-    scene.seen.add("members that made do", 1);
-    scene.cluster.give(at, scarce, usual).map(drop)
+    scene.restart_if_exited(at).await.map(drop)
 }

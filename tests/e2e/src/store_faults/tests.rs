@@ -34,7 +34,7 @@ fn stale_reads_are_noticed() -> anyhow::Result<()> {
         test_support::skip(missing);
         return Ok(());
     }
-    for seed in 1..=5 {
+    for seed in 1..=20 {
         if let Err(error) = isolated(run::run(Fault::CutFollower, seed, Reads::Serializable)) {
             assert!(error.to_string().starts_with("S4"), "{error:#}");
             return Ok(());
