@@ -158,6 +158,11 @@ impl Cluster {
         KvClient::new(channel(self.client_address(at)))
     }
 
+    /// A client for calls that set a test up. Their latency is not under test, so it waits for [`READY`].
+    pub(crate) fn setup_kv(&self, at: usize) -> KvClient<Channel> {
+        KvClient::new(endpoint(self.client_address(at)).connect_timeout(READY).timeout(READY).connect_lazy())
+    }
+
     fn leases(&self, at: usize) -> LeaseClient<Channel> {
         LeaseClient::new(channel(self.client_address(at)))
     }
@@ -169,6 +174,9 @@ impl Cluster {
 
 /// A connection that is made when it is used.
 pub fn channel(address: SocketAddr) -> Channel {
-    let endpoint = Endpoint::from_shared(format!("http://{address}")).expect("an address makes a URL");
-    endpoint.connect_timeout(Duration::from_millis(500)).timeout(CALL).connect_lazy()
+    endpoint(address).connect_timeout(Duration::from_millis(500)).timeout(CALL).connect_lazy()
+}
+
+fn endpoint(address: SocketAddr) -> Endpoint {
+    Endpoint::from_shared(format!("http://{address}")).expect("an address makes a URL")
 }

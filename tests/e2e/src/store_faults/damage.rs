@@ -96,7 +96,11 @@ pub async fn mend(scene: &mut Scene, at: usize, target: Target) -> anyhow::Resul
 async fn prepare(scene: &Scene, at: usize, target: Target) -> anyhow::Result<()> {
     if target == Target::Log {
         for _ in 0..BALLAST.1 {
-            scene.cluster.try_write(at, BALLAST.0).await.context("filling a segment of the log")?;
+            let deadline = Instant::now() + READY;
+            while let Err(status) = scene.cluster.try_write(at, BALLAST.0).await {
+                ensure!(Instant::now() < deadline, "filling a segment of the log: {status}");
+                tokio::time::sleep(POLL).await;
+            }
         }
     }
     let deadline = Instant::now() + READY;

@@ -75,7 +75,7 @@ pub async fn freed_by_compaction(seed: u64) -> anyhow::Result<()> {
         chance.fill(&mut value[..]);
         let key = format!("large/{}", number % 4);
         let request = pb::PutRequest { key: key.into(), value: value.into(), ..Default::default() };
-        match cluster.kv(0).put(request).await {
+        match cluster.setup_kv(0).put(request).await {
             Ok(answer) => newest = answer.into_inner().header,
             Err(status) if is_out_of_space(&status) => break,
             Err(status) => bail!("writing the past: {status}"),

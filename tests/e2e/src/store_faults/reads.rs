@@ -5,12 +5,14 @@ use std::time::Instant;
 use anyhow::{Context, ensure};
 use bytes::Bytes;
 use proto::etcd::etcdserverpb as pb;
+use proto::etcd::etcdserverpb::kv_client::KvClient;
 use tokio::task::JoinSet;
+use tonic::transport::Channel;
 
 use crate::store_faults::cluster::{Cluster, Layout};
 use crate::store_faults::damage::{Target, find};
 use crate::store_faults::limits::{
-    CALL, FLUSH_AFTER, HANGING_BYTES, HANGING_READS, HANGING_READS_MIN, POLL, READY,
+    FLUSH_AFTER, HANGING_BYTES, HANGING_READS, HANGING_READS_MIN, POLL, READY,
 };
 
 fn key(number: usize) -> Bytes {
@@ -23,10 +25,10 @@ pub async fn hold_up_nobody_else() -> anyhow::Result<()> {
         Cluster::start(Layout { places: 1, founders: 1, flush_after: FLUSH_AFTER, ..Layout::default() })
             .await?;
     for number in 0..HANGING_READS {
-        put(&cluster, key(number), HANGING_BYTES).await?;
+        put(cluster.setup_kv(0), key(number), HANGING_BYTES).await?;
     }
     for number in 0..2 * FLUSH_AFTER {
-        put(&cluster, format!("warm/{number}").into(), 1).await?;
+        put(cluster.setup_kv(0), format!("warm/{number}").into(), 1).await?;
     }
     let deadline = Instant::now() + READY;
     while let Err(error) = find(&cluster, 0, Target::Table) {
@@ -41,18 +43,18 @@ pub async fn hold_up_nobody_else() -> anyhow::Result<()> {
     cluster.disturb_disk(0, "reads hang")?;
     let mut reads = JoinSet::new();
     for number in 0..HANGING_READS {
-        let mut kv = cluster.kv(0);
+        let mut kv = cluster.setup_kv(0);
         let request = pb::RangeRequest { key: key(number), ..Default::default() };
         reads.spawn(async move { kv.range(request).await });
     }
-    let deadline = Instant::now() + CALL;
+    let deadline = Instant::now() + READY;
     while cluster.reads_held(0) < HANGING_READS_MIN {
         let held = cluster.reads_held(0);
         ensure!(Instant::now() < deadline, "{held} reads hang, and no more come to the disk");
         tokio::time::sleep(POLL).await;
     }
     cluster.status(0).await.context("a member whose reads hang says nothing")?;
-    put(&cluster, "new".into(), 1).await.context("a member whose reads hang takes no writes")?;
+    put(cluster.kv(0), "new".into(), 1).await.context("a member whose reads hang takes no writes")?;
 
     cluster.disturb_disk(0, "")?;
     reads.abort_all();
@@ -68,8 +70,8 @@ pub async fn hold_up_nobody_else() -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn put(cluster: &Cluster, key: Bytes, bytes: usize) -> anyhow::Result<()> {
+async fn put(mut kv: KvClient<Channel>, key: Bytes, bytes: usize) -> anyhow::Result<()> {
     let value = (0..bytes).map(|_| rand::random::<u8>()).collect::<Vec<_>>();
-    cluster.kv(0).put(pb::PutRequest { key, value: value.into(), ..Default::default() }).await?;
+    kv.put(pb::PutRequest { key, value: value.into(), ..Default::default() }).await?;
     Ok(())
 }
