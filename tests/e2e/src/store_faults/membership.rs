@@ -83,7 +83,7 @@ async fn enter(cluster: &mut Cluster, at: usize) -> anyhow::Result<u64> {
     patiently(cluster, at, "promoting a member", async |cluster, ask| {
         let promoted = cluster.members_service(ask).member_promote(pb::MemberPromoteRequest { id }).await;
         match promoted {
-            Err(refusal) if refusal.message().contains("can only promote a learner") => Ok(()),
+            Err(refusal) if refusal.message().ends_with("can only promote a learner member") => Ok(()),
             other => other.map(drop),
         }
     })
