@@ -3,7 +3,6 @@
 import io
 import queue
 import sys
-import threading
 
 import etcd3
 import grpc
@@ -73,8 +72,8 @@ def watches():
     seen, cancel = client.watch("w/1", start_revision=start)
     expect([next(seen).value for _ in range(2)], [b"1", b"2"])
     cancel()
-    threading.Timer(0.05, lambda: client.put("once", "1")).start()
-    expect(client.watch_once("once", timeout=10).value, b"1")
+    written = client.put("once", "1").header.revision
+    expect(client.watch_once("once", timeout=10, start_revision=written).value, b"1")
     called = queue.Queue()
     watch = client.add_watch_callback("called", lambda response: called.put(response.events))
     client.put("called", "1")
