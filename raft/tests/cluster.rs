@@ -229,7 +229,7 @@ async fn the_state_is_made_durable_after_few_large_commands() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn of_large_commands_the_log_keeps_fewer() {
-    let cluster = Cluster::new(3).await;
+    let cluster = Cluster::on_simulated_disks(3).await;
     let leader = cluster.leader().await;
     // The two segments that stay hold three of them each, and ten would stay if their size did not count.
     for _ in 0..16 {

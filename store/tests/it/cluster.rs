@@ -39,6 +39,12 @@ pub fn bind() -> (TcpListener, String) {
     (listener, url)
 }
 
+/// [`quick`] with the production election timeout, so that a short stall of the machine does not depose the leader.
+fn clustered(options: Options) -> Options {
+    let Options { heartbeat_interval_ms, election_timeout_ms, .. } = options;
+    Options { heartbeat_interval_ms, election_timeout_ms, ..quick(options) }
+}
+
 impl Cluster {
     pub async fn start(directory: &Path) -> Self {
         Self::start_with(directory, |options| options).await
@@ -63,7 +69,7 @@ impl Cluster {
                 listen_peer: vec![peer.local_addr().unwrap()],
                 listen_client: vec![client.local_addr().unwrap()],
                 client_urls: vec![client_url.clone()],
-                ..adjust(quick(Options::member(name, directory.join(name), members.clone())))
+                ..adjust(clustered(Options::member(name, directory.join(name), members.clone())))
             };
             let listeners = Listeners { peer: vec![peer], client: vec![client] };
             let server = Server::start_with(options.clone(), listeners, seams.clone()).await.unwrap();
@@ -259,8 +265,7 @@ async fn a_member_that_moved_does_not_put_its_old_address_back() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_without_which_nothing_could_be_agreed_on_is_not_removed() {
     let scratch = tempfile::tempdir().unwrap();
-    let calm = |options| Options { heartbeat_interval_ms: 100, election_timeout_ms: 1000, ..options };
-    let mut cluster = Cluster::start_on(scratch.path(), calm, undisturbed()).await;
+    let mut cluster = Cluster::start_on(scratch.path(), |options| options, undisturbed()).await;
     put_surely(&cluster.handle("a"), "k", "1").await;
     let leader = cluster.leader().await;
     let gone = cluster.follower(&leader);
@@ -348,7 +353,7 @@ async fn a_new_member_votes_although_another_never_came_and_whoever_was_asked_ha
     let options = Options {
         cluster_state: store::ClusterState::Existing,
         listen_peer: vec![peer.local_addr().unwrap()],
-        ..quick(Options::member("d", directory, names))
+        ..clustered(Options::member("d", directory, names))
     };
     let _server = Server::start_on(options, Listeners { peer: vec![peer], client: vec![] }).await.unwrap();
     wait_for("the new member to vote", || {
@@ -372,7 +377,7 @@ async fn a_learner_sends_clients_elsewhere() {
     let options = Options {
         cluster_state: store::ClusterState::Existing,
         client_urls: vec![client_url.clone()],
-        ..quick(Options::member("d", scratch.path().join("d"), names))
+        ..clustered(Options::member("d", scratch.path().join("d"), names))
     };
     let listeners = Listeners { peer: vec![peer], client: vec![client] };
     let server = Server::start_on(options, listeners).await.unwrap();

@@ -289,7 +289,7 @@ async fn the_first_list_of_members_says_where_the_one_who_answers_serves() {
         assert_eq!(listed_by(&url).await[0].client_ur_ls, [url]);
     }
     let directory = tempfile::tempdir().unwrap();
-    let cluster = Cluster::start_on(directory.path(), |options| options, undisturbed()).await;
+    let cluster = Cluster::start_on(directory.path(), crate::single::quick, undisturbed()).await;
     for url in &cluster.client_urls {
         let listed = listed_by(url).await;
         assert!(listed.iter().any(|member| member.client_ur_ls.contains(url)), "{url} is not in {listed:?}");

@@ -198,8 +198,7 @@ const MIXIN: &[(&str, &[&str])] = &[
 async fn every_metric_of_etcds_alerts_and_dashboard_is_there_and_tells_of_a_lost_member() {
     let scratch = tempfile::tempdir().unwrap();
     // Silence that would pass for a lost member must be longer than a busy machine's.
-    let calm = |options| Options { heartbeat_interval_ms: 100, election_timeout_ms: 1000, ..options };
-    let mut cluster = Cluster::start_on(scratch.path(), calm, undisturbed()).await;
+    let mut cluster = Cluster::start_on(scratch.path(), |options| options, undisturbed()).await;
     let leader = cluster.leader().await;
     let address = cluster.options[&leader].listen_client[0];
     let mut kv = pb::kv_client::KvClient::connect(format!("http://{address}")).await.unwrap();

@@ -14,10 +14,13 @@ const REFUSAL: Duration = Duration::from_secs(20);
 
 /// Name, process and context of each server, the leader first.
 fn servers(cluster: &Cluster) -> anyhow::Result<Vec<(String, u32)>> {
-    let status = cluster.status()?;
-    let mut servers = status["servers"].as_array().cloned().unwrap_or_default();
-    servers.sort_by_key(|server| server["leader"] != true);
-    ensure!(servers[0]["leader"] == true, "nobody leads: {status}");
+    let servers = wait_for("a server leads", || {
+        let status = cluster.status()?;
+        let mut servers = status["servers"].as_array().cloned().unwrap_or_default();
+        servers.sort_by_key(|server| server["leader"] != true);
+        ensure!(servers[0]["leader"] == true, "nobody leads: {status}");
+        Ok(servers)
+    })?;
     let one = |server: &serde_json::Value| {
         let name = server["name"].as_str().context("no name")?;
         let context = format!("kontiki-{name}");

@@ -24,7 +24,7 @@ fn a_killed_leader_stops_no_rollout_and_no_container() -> anyhow::Result<()> {
     })?;
     let container = cluster.get(&["pod", "witness"])?["status"]["containerStatuses"][0].clone();
 
-    let leader = cluster.leader()?;
+    let leader = wait_for("a server leads", || cluster.leader())?;
     let survivor = if leader == "server-1" { "kontiki-server-2" } else { "kontiki-server-1" };
     let at = |arguments: &[&str]| cluster.kubectl_at(survivor, arguments, None);
     at(&["create", "configmap", "acknowledged", "--from-literal=before=kill"])?;
