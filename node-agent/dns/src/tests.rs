@@ -77,7 +77,8 @@ impl Running {
 }
 
 fn serving(resolv_conf: PathBuf, stop: &CancellationToken) -> (Arc<Server>, SocketAddr) {
-    let sockets = Sockets::bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    // The kernel picks a free UDP port, but another test may be using that number for TCP.
+    let sockets = (0..10).find_map(|_| Sockets::bind("127.0.0.1:0".parse().unwrap()).ok()).unwrap();
     let address = sockets.udp.local_addr().unwrap();
     let options = Options { listen: vec![address], domain: "cluster.local".into(), resolv_conf };
     let server = Arc::new(Server::new(options).unwrap());
