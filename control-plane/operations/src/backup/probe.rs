@@ -19,8 +19,9 @@ use crate::{
 
 /// How long a member has to answer. Linux needs three seconds to report an absent neighbor.
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Attempts at a silent address. The neighbor cache hides the loss of a machine for up to 53 seconds.
-const SILENT_ATTEMPTS: usize = 11;
+/// Attempts at a silent address. Linux needs up to a minute to report a lost neighbor: 53 s until its
+/// cache entry fails, 3 s for a new lookup, and timer slack.
+const SILENT_ATTEMPTS: usize = 15;
 
 /// How members are reached.
 #[derive(Clone)]
@@ -162,4 +163,27 @@ async fn header(url: &str, dialer: &Dialer, linearizable: bool) -> Result<Respon
 
 fn rejected(why: impl std::error::Error) -> Doubt {
     Doubt::Rejected(chain(&why))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::LazyLock;
+
+    use tokio::time::{Instant, sleep_until};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_survey_outlasts_the_neighbor_cache() {
+        static UNREACHABLE_AT: LazyLock<Instant> = LazyLock::new(|| Instant::now() + Duration::from_secs(62));
+        let connect: Connect = |_| {
+            Box::pin(async {
+                sleep_until(*UNREACHABLE_AT).await;
+                Err(io::ErrorKind::HostUnreachable.into())
+            })
+        };
+        let dialer = Dialer::Hosted { connect, dial: |endpoint| endpoint.connect_lazy() };
+        let outcomes = survey(&["https://192.0.2.1:2380".to_owned()], &dialer, true).await;
+        assert!(matches!(outcomes[..], [(_, Outcome::Off)]), "{outcomes:?}");
+    }
 }
