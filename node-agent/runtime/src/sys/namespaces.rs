@@ -179,7 +179,7 @@ impl Plan {
         if self.network {
             rustix::system::sethostname(self.hostname.as_bytes())
                 .map_err(Error::system("setting the host name"))?;
-            self.allow_unprivileged_ping();
+            self.set_default_sysctls();
         }
         let is_shared = |name: &&String| if name.starts_with("net.") { !self.network } else { !self.ipc };
         if let Some(name) = self.sysctls.keys().find(is_shared) {
@@ -191,8 +191,10 @@ impl Plan {
     }
 
     /// Containers may ping and bind low ports without privileges, as on other runtimes, unless the pod says otherwise.
-    fn allow_unprivileged_ping(&self) {
+    fn set_default_sysctls(&self) {
         const GROUP_MAX: u32 = i32::MAX.cast_unsigned();
+        // The pod's own sysctls are applied afterwards. If the write fails, low ports need a capability.
+        let _ = fs::write("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0");
         if !self.sysctls.contains_key("net.ipv4.ping_group_range") {
             let last = self.users.map_or(GROUP_MAX, |ids| (ids.length - 1).min(GROUP_MAX));
             // Kernels without user namespaces for this range refuse; ping then needs a capability, nothing else breaks.

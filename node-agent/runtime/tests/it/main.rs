@@ -7,6 +7,7 @@
     reason = "a test fails where it stands"
 )]
 
+mod compatibility;
 mod cri;
 mod devices;
 mod images;
