@@ -4,12 +4,14 @@
 //! |---|---|
 //! | one that spreads to the host (`rshared`) | It would have to keep all mounts tied to the host's. Whatever it mounts below any volume would then show on the host too. |
 //! | the host's `/dev` at `/dev` | It makes links and devices there, and removes `ptmx`, whoever owns the directory. |
+//! | one at a default device, such as `/dev/random` | It always creates that device, and fails if the path exists. |
 //!
-//! Storage drivers ask for both.
+//! Storage drivers use the first two.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use libcontainer::rootfs::utils::default_devices;
 use rustix::mount::MountPropagationFlags;
 use serde_json::{Value, json};
 
@@ -37,6 +39,9 @@ impl Overmounts {
             let how = wished(mount).unwrap_or(MountPropagationFlags::PRIVATE);
             let placeholder = if destination == Path::new("/dev") {
                 json!({"destination": "/dev", "type": "tmpfs", "source": "tmpfs", "options": ["nosuid", "mode=755"]})
+            } else if default_devices().iter().any(|device| *device.path() == destination) {
+                // The device itself is the mount point.
+                Value::Null
             } else if how == MountPropagationFlags::SHARED {
                 json!({"destination": destination, "type": "bind", "source": source, "options": ["bind", "rprivate"]})
             } else {
@@ -53,6 +58,10 @@ impl Overmounts {
             all.push((destination, Some(copy)));
             *mount = placeholder;
         }
+        if let Some(mounts) = document["mounts"].as_array_mut() {
+            mounts.retain(|mount| !mount.is_null());
+        }
+        skip_mounted_devices(document);
         Ok(Self(all))
     }
 
@@ -78,6 +87,26 @@ impl Overmounts {
             ours.iter().chain(again).try_for_each(|copy| copy.put(place))?;
         }
         Ok(())
+    }
+}
+
+/// Removes the devices that a volume already provides. runc skips them, but the library would fail to create them.
+fn skip_mounted_devices(document: &mut Value) {
+    let path = |value: &Value| value.as_str().map(PathBuf::from);
+    let binds = document["mounts"].as_array().into_iter().flatten().filter(|mount| mount["type"] == "bind");
+    let mut volumes: Vec<_> =
+        binds.filter_map(|mount| path(&mount["destination"]).zip(path(&mount["source"]))).collect();
+    volumes.retain(|(destination, _)| destination.starts_with("/dev"));
+    let is_mounted = |device: PathBuf| {
+        volumes.iter().any(|(destination, source)| {
+            device == *destination
+                || device
+                    .strip_prefix(destination)
+                    .is_ok_and(|rest| source.join(rest).symlink_metadata().is_ok())
+        })
+    };
+    if let Some(devices) = document.pointer_mut("/linux/devices").and_then(Value::as_array_mut) {
+        devices.retain(|device| !path(&device["path"]).is_some_and(is_mounted));
     }
 }
 

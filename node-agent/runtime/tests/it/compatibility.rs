@@ -1,8 +1,10 @@
 //! Behavior that manifests and CRI clients expect from containerd and runc.
 
+use std::path::Path;
+
 use proto::cri::*;
 
-use crate::support::{on_a_node, shell, with};
+use crate::support::{host_mount, on_a_node, shell, with};
 
 #[test]
 fn a_non_root_container_can_bind_port_80() {
@@ -12,6 +14,24 @@ fn a_non_root_container_can_bind_port_80() {
         let security = LinuxContainerSecurityContext { run_as_user, ..Default::default() };
         let id = node.run_container(&pod, with(shell("main", "httpd -p 80"), security)).await;
         assert_eq!(node.wait_exited(&id).await.exit_code, 0);
+        node.remove_pod(&pod).await;
+    });
+}
+
+#[test]
+fn a_volume_can_replace_a_device() {
+    on_a_node("over", async |node| {
+        let pod = node.run_pod(&node.pod("over")).await;
+        let security = LinuxContainerSecurityContext { privileged: true, ..Default::default() };
+        let mut config = with(shell("main", "sleep 1000"), security);
+        std::fs::write(node.path("file"), "text").unwrap();
+        config.mounts = vec![
+            host_mount("/dev/kmsg", Path::new("/dev/kmsg")),
+            host_mount("/dev/random", &node.path("file")),
+        ];
+        let id = node.run_container(&pod, config).await;
+        let script = "test -c /dev/kmsg && test -f /dev/random && cat /dev/random";
+        assert_eq!(node.exec(&id, &["sh", "-c", script]).await, ("text".into(), 0));
         node.remove_pod(&pod).await;
     });
 }
