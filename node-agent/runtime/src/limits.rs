@@ -157,3 +157,6 @@ pub const WALK_DISK_PERCENT: u64 = 1;
 
 /// Attempts to create a cgroup. Each failure needs another pod to stop at that very moment.
 pub const CGROUP_CREATE_ATTEMPTS_MAX: usize = 5;
+
+/// Bytes of the shim's log that are searched for the cause of a failed mount: a few lines with long paths.
+pub const MOUNT_ERROR_LOG_BYTES_MAX: u64 = 64 << 10;

@@ -22,7 +22,7 @@ use super::protocol::{Create, Frame, Kind, Phase, State, UNKNOWN_EXIT_CODE};
 use super::root_guard::RootGuard;
 use super::stdio::Stdio;
 use super::users::Owner;
-use super::{Shim, anonymous_volumes, procfs};
+use super::{Shim, anonymous_volumes, mount_error, procfs};
 use crate::error::{Error, Result, chain};
 use crate::limits::{ATTACH_QUEUE_FRAMES_MAX, EXEC_START_TIMEOUT, KILL_TIMEOUT, OUTPUT_DRAIN_TIMEOUT};
 use crate::seccomp::Filter;
@@ -189,7 +189,10 @@ impl Shim {
             return Err(Error::State(format!("container {} exists", wish.id)));
         }
         let (bundle, cgroup) = (wish.bundle.clone(), wish.cgroup.clone());
-        let made = self.create_mounted(wish);
+        let log_offset = fs::metadata(&self.config.log).map_or(0, |log| log.len());
+        let made = self
+            .create_mounted(wish)
+            .map_err(|error| mount_error::explain(error, &self.config.log, log_offset));
         if made.is_err() {
             mounts::unmount_below(&bundle)?;
             if let Err(error) = self.cgroups.remove(&cgroup) {

@@ -21,6 +21,7 @@ mod first;
 mod io;
 mod labels;
 mod log;
+mod mount_error;
 mod overmounts;
 mod pause;
 mod process;

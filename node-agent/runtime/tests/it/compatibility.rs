@@ -35,3 +35,16 @@ fn a_volume_can_replace_a_device() {
         node.remove_pod(&pod).await;
     });
 }
+
+#[test]
+fn a_failed_mount_names_its_path_and_cause() {
+    on_a_node("cause", async |node| {
+        let pod = node.run_pod(&node.pod("cause")).await;
+        let outer = Mount { readonly: true, ..host_mount("/outer", &node.path("outer")) };
+        let mounts = vec![outer, host_mount("/outer/inner", &node.path("inner"))];
+        let error =
+            node.try_create(&pod, ContainerConfig { mounts, ..shell("main", "true") }).await.unwrap_err();
+        assert!(error.message().contains("/outer/inner: Read-only file system"), "{error}");
+        node.remove_pod(&pod).await;
+    });
+}

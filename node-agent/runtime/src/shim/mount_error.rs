@@ -1,0 +1,38 @@
+//! Recovers the path and cause of a failed mount.
+//!
+//! libcontainer mounts in a forked process, which reports only "failed to prepare rootfs". It writes the details to the shim's log.
+
+use std::fs::File;
+use std::io::{Read, Seek, SeekFrom};
+use std::path::Path;
+
+use crate::error::Error;
+use crate::limits::MOUNT_ERROR_LOG_BYTES_MAX;
+
+/// Adds to `error` what libcontainer wrote to `log` after byte `offset`, if that describes a failed mount.
+pub fn explain(error: Error, log: &Path, offset: u64) -> Error {
+    let mut bytes = Vec::new();
+    let read = File::open(log).and_then(|mut file| {
+        file.seek(SeekFrom::Start(offset))?;
+        file.take(MOUNT_ERROR_LOG_BYTES_MAX).read_to_end(&mut bytes)
+    });
+    read.ok().and_then(|_| describe(&String::from_utf8_lossy(&bytes))).map_or(error, Error::Shim)
+}
+
+fn describe(log: &str) -> Option<String> {
+    let error = between(log, "failed to prepare rootfs err=", '\n')?;
+    let cause = between(error, "message: \"", '"').or_else(|| between(error, "Nix(", ')')).unwrap_or(error);
+    let hint = match cause {
+        "EINVAL" | "ENOTDIR" | "Not a directory" => " (is a file mounted onto a directory, or the reverse?)",
+        "Read-only file system" => " (the mount point is missing inside a read-only volume)",
+        _ => "",
+    };
+    Some(match between(log, "destination: \"", '"') {
+        Some(path) => format!("failed to mount {path}: {cause}{hint}"),
+        None => format!("failed to prepare the root file system: {error}"),
+    })
+}
+
+fn between<'a>(text: &'a str, start: &str, end: char) -> Option<&'a str> {
+    text.split_once(start)?.1.split(end).next()
+}
