@@ -155,16 +155,13 @@ fn sandbox_name(config: &PodSandboxConfig) -> String {
     format!("{}_{}_{}_{}", metadata.name, metadata.namespace, metadata.uid, metadata.attempt)
 }
 
-/// The host's name on the host's network, else the pod's.
+/// The pod's hostname. As in containerd, it is the node's on the host network or if the pod has none.
 fn hostname(config: &PodSandboxConfig) -> String {
     let on_host = spec::mode(namespace_options(config).network) == NamespaceMode::Node;
-    if on_host {
+    if on_host || config.hostname.is_empty() {
         return rustix::system::uname().nodename().to_string_lossy().into_owned();
     }
-    if !config.hostname.is_empty() {
-        return config.hostname.clone();
-    }
-    config.metadata.as_ref().map(|metadata| metadata.name.clone()).unwrap_or_default()
+    config.hostname.clone()
 }
 
 impl Runtime {

@@ -99,6 +99,12 @@ impl Request<'_> {
     /// The OCI runtime specification as a document.
     pub fn specification(&self) -> Result<Value> {
         let security = self.security();
+        if security.run_as_group.is_some()
+            && security.run_as_user.is_none()
+            && security.run_as_username.is_empty()
+        {
+            return Err(Error::Invalid("run_as_group requires run_as_user or run_as_username".into()));
+        }
         let process = self.process(&security)?;
         let (masked, mut readonly) = restricted_paths(&security, self.surroundings.users.is_some());
         if !security.privileged {

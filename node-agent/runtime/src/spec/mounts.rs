@@ -86,6 +86,12 @@ fn host_mount(wish: &Mount) -> Result<Value> {
     if !wish.container_path.starts_with('/') {
         return Err(Error::Invalid(format!("mount path {:?} is not absolute", wish.container_path)));
     }
+    if wish.recursive_read_only && (!wish.readonly || propagation(wish) != "rprivate") {
+        let path = &wish.container_path;
+        return Err(Error::Invalid(format!(
+            "recursive read-only mount {path:?} must be read-only and private"
+        )));
+    }
     if wish.image.is_some() {
         // The shim shows the image there before the container is made.
         let options = ["bind", "rprivate", "ro", "noexec", "nosuid", "nodev"];

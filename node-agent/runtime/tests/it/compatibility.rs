@@ -48,3 +48,23 @@ fn a_failed_mount_names_its_path_and_cause() {
         node.remove_pod(&pod).await;
     });
 }
+
+#[test]
+fn a_hostname_is_optional_and_contradictory_requests_are_refused() {
+    on_a_node("valid", async |node| {
+        let pod =
+            node.run_pod(&PodSandboxConfig { hostname: String::new(), ..node.pod(&"n".repeat(65)) }).await;
+        let writable = Mount { recursive_read_only: true, ..host_mount("/mnt", &node.path("volume")) };
+        let propagation = MountPropagation::PropagationHostToContainer.into();
+        let propagating = Mount { readonly: true, propagation, ..writable.clone() };
+        let group = LinuxContainerSecurityContext {
+            run_as_group: Some(Int64Value { value: 7 }),
+            ..Default::default()
+        };
+        let mounting = |mount| ContainerConfig { mounts: vec![mount], ..shell("main", "true") };
+        for config in [mounting(writable), mounting(propagating), with(shell("main", "true"), group)] {
+            assert_eq!(node.try_create(&pod, config).await.unwrap_err().code(), tonic::Code::InvalidArgument);
+        }
+        node.remove_pod(&pod).await;
+    });
+}
