@@ -21,13 +21,35 @@ use registry::Registry;
 /// Beginning of the annotations by which device plugins named devices before CRI had a field for them.
 const ANNOTATION: &str = "cdi.k8s.io/";
 
+/// The RuntimeClass handler whose containers also request GPUs with `NVIDIA_VISIBLE_DEVICES`.
+pub const NVIDIA_HANDLER: &str = "nvidia";
+
 /// Adds the devices that a container asks for to its specification. Later directories win over earlier ones.
-pub fn inject(document: &mut Value, config: &ContainerConfig, directories: &[PathBuf]) -> Result<()> {
-    let names = requested(config);
+pub fn inject(
+    document: &mut Value,
+    config: &ContainerConfig,
+    handler: &str,
+    directories: &[PathBuf],
+) -> Result<()> {
+    let gpus = if handler == NVIDIA_HANDLER { visible_gpus(document) } else { Vec::new() };
+    let mut names = requested(config);
+    // CUDA images set the variable to `all`, which must not widen what a device plugin allocated.
+    if !names.iter().any(|name| name.contains("nvidia.com/")) {
+        names.extend(gpus.iter().map(String::as_str));
+    }
     if names.is_empty() {
         return Ok(());
     }
     Registry::read(directories).resolve(&names)?.into_iter().try_for_each(|edits| edits.apply(document))
+}
+
+/// The CDI names of the GPUs in the container's `NVIDIA_VISIBLE_DEVICES`.
+fn visible_gpus(document: &Value) -> Vec<String> {
+    let mut variables = document["process"]["env"].as_array().into_iter().flatten();
+    let list = variables.find_map(|entry| entry.as_str()?.strip_prefix("NVIDIA_VISIBLE_DEVICES="));
+    let ids =
+        list.unwrap_or_default().split(',').map(str::trim).filter(|id| !matches!(*id, "" | "none" | "void"));
+    ids.map(|id| format!("nvidia.com/gpu={}", id.trim_start_matches("nvidia.com/gpu="))).collect()
 }
 
 /// The names, each once.

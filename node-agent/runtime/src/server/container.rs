@@ -170,7 +170,8 @@ impl Runtime {
             surroundings: &surroundings,
         };
         let mut document = request.specification()?;
-        cdi::inject(&mut document, &config, &self.options.cdi_spec_dirs)?;
+        let handler = sandbox.record.lock().handler.clone();
+        cdi::inject(&mut document, &config, &handler, &self.options.cdi_spec_dirs)?;
         file_label.map_or(Ok(()), |label| relabel_mounts(&config, sandbox, label))?;
         files::write_json(&directory.join("config.json"), &document)?;
         let log_directory = &sandbox.config.log_directory;

@@ -372,7 +372,9 @@ impl RuntimeService for Service {
         ok(StatusResponse {
             status: Some(RuntimeStatus { conditions: vec![ready, network] }),
             info,
-            runtime_handlers: vec![RuntimeHandler { name: String::new(), features: Some(features) }],
+            runtime_handlers: super::sandbox::HANDLERS
+                .map(|name| RuntimeHandler { name: name.into(), features: Some(features) })
+                .into(),
             features: Some(RuntimeFeatures { supplemental_groups_policy: true }),
         })
     }

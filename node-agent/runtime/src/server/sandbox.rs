@@ -155,6 +155,9 @@ fn sandbox_name(config: &PodSandboxConfig) -> String {
     format!("{}_{}_{}_{}", metadata.name, metadata.namespace, metadata.uid, metadata.attempt)
 }
 
+/// RuntimeClass handlers that are aliases of this runtime. Handlers that promise stronger isolation, such as `runsc`, must stay refused.
+pub const HANDLERS: [&str; 4] = ["", "runc", "crun", crate::cdi::NVIDIA_HANDLER];
+
 /// The pod's hostname. As in containerd, it is the node's on the host network or if the pod has none.
 fn hostname(config: &PodSandboxConfig) -> String {
     let on_host = spec::mode(namespace_options(config).network) == NamespaceMode::Node;
@@ -171,8 +174,10 @@ impl Runtime {
         if metadata.name.is_empty() || metadata.uid.is_empty() {
             return Err(Error::Invalid("a sandbox needs a name and a uid".into()));
         }
-        if !handler.is_empty() {
-            return Err(Error::Invalid(format!("no runtime for {handler:?} is configured")));
+        if !HANDLERS.contains(&handler.as_str()) {
+            return Err(Error::Invalid(format!(
+                "no runtime for {handler:?} is configured; the handlers are {HANDLERS:?}"
+            )));
         }
         let name = self.reserve_name(sandbox_name(&config))?;
         let id = new_id();

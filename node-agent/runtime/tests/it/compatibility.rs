@@ -68,3 +68,24 @@ fn a_hostname_is_optional_and_contradictory_requests_are_refused() {
         node.remove_pod(&pod).await;
     });
 }
+
+#[test]
+fn only_the_nvidia_handler_injects_visible_gpus() {
+    on_a_node("alias", async |node| {
+        let devices = serde_json::json!([{"name": "0", "containerEdits": {"env": ["GPU=7"]}}]);
+        let spec = serde_json::json!({"cdiVersion": "0.7.0", "kind": "nvidia.com/gpu", "devices": devices});
+        std::fs::create_dir(node.path("cdi")).unwrap();
+        std::fs::write(node.path("cdi/nvidia.json"), spec.to_string()).unwrap();
+        for (handler, exit_code) in [("runc", 0), ("nvidia", 7)] {
+            let pod = node.run_pod_with_handler(&node.pod(handler), handler).await;
+            let envs = vec![KeyValue { key: "NVIDIA_VISIBLE_DEVICES".into(), value: "0".into() }];
+            let id =
+                node.run_container(&pod, ContainerConfig { envs, ..shell("main", "exit ${GPU:-0}") }).await;
+            assert_eq!(node.wait_exited(&id).await.exit_code, exit_code);
+            node.remove_pod(&pod).await;
+        }
+        let request =
+            RunPodSandboxRequest { config: Some(node.pod("runsc")), runtime_handler: "runsc".into() };
+        node.runtime.run_pod_sandbox(request).await.unwrap_err();
+    });
+}

@@ -133,7 +133,11 @@ impl Node {
     }
 
     pub async fn run_pod(&mut self, config: &PodSandboxConfig) -> String {
-        let request = RunPodSandboxRequest { config: Some(config.clone()), runtime_handler: String::new() };
+        self.run_pod_with_handler(config, "").await
+    }
+
+    pub async fn run_pod_with_handler(&mut self, config: &PodSandboxConfig, handler: &str) -> String {
+        let request = RunPodSandboxRequest { config: Some(config.clone()), runtime_handler: handler.into() };
         let id = self.runtime.run_pod_sandbox(request).await.unwrap().into_inner().pod_sandbox_id;
         self.pods.insert(id.clone(), config.clone());
         id
