@@ -32,6 +32,12 @@ pub fn import(store: &Store, file: &Path, name: Option<&Reference>) -> Result<Ve
     extract(file, work.path())?;
     let layout = Layout { directory: work.path() };
     let images = if work.path().join("manifest.json").exists() {
+        // Docker 25 and containerd write both formats. Only the OCI index has the registry's digests, but it may lack blobs.
+        if work.path().join("index.json").exists()
+            && let Err(error) = layout.import_oci(store, None)
+        {
+            tracing::warn!(error = error.chain(), "the archive's images cannot be referenced by digest");
+        }
         layout.import_docker(store, name)?
     } else if work.path().join("index.json").exists() {
         layout.import_oci(store, name)?
@@ -176,13 +182,17 @@ impl Layout<'_> {
     }
 
     fn import_oci(&self, store: &Store, name: Option<&Reference>) -> Result<Vec<Image>> {
-        let index = self.index("index.json")?;
+        let index: Index =
+            serde_json::from_slice(&self.document("index.json")?).map_err(Error::parse("index.json"))?;
         let mut images = Vec::new();
         let mut extra = name.cloned();
         for descriptor in &index.manifests {
             let mut names = names_of(&descriptor.annotations)?;
             if let Some(manifest) = self.resolve(descriptor, INDEX_DEPTH_MAX)? {
                 names.extend(extra.take());
+                for name in &mut names {
+                    name.digest.get_or_insert_with(|| descriptor.digest.clone());
+                }
                 images.push(self.import_manifest(store, &manifest, &names)?);
             }
         }
@@ -202,7 +212,9 @@ impl Layout<'_> {
         if depth == 0 {
             return Err(Error::Image("indexes nested too deeply".into()));
         }
-        for inner in self.index(&blob(&descriptor.digest)?)?.manifests {
+        let index: Index = serde_json::from_slice(&self.verified(&descriptor.digest)?)
+            .map_err(Error::parse("image index"))?;
+        for inner in index.manifests {
             if let Some(found) = self.resolve(&inner, depth - 1)? {
                 return Ok(Some(found));
             }
@@ -219,10 +231,6 @@ impl Layout<'_> {
         store.add(&manifest_bytes, &config_bytes, names, |layer| {
             self.open(&blob(&manifest.layers[layer].digest)?)
         })
-    }
-
-    fn index(&self, path: &str) -> Result<Index> {
-        serde_json::from_slice(&self.document(path)?).map_err(Error::parse(path))
     }
 
     fn verified(&self, digest: &str) -> Result<Vec<u8>> {

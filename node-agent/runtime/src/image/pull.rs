@@ -118,7 +118,7 @@ impl Puller {
 impl Attempt<'_> {
     async fn run(&self) -> Result<Image> {
         let store = self.puller.store.clone();
-        let manifest_bytes = self.manifest().await?;
+        let (name, manifest_bytes) = self.manifest().await?;
         let manifest: Manifest =
             serde_json::from_slice(&manifest_bytes).map_err(Error::parse("image manifest"))?;
         // The registry has just shown this pull a manifest whose blobs have all come from this repository before.
@@ -143,21 +143,22 @@ impl Attempt<'_> {
             layers.push(Box::pin(self.layer(&lease, position, blob, is_known)));
         }
         futures::stream::iter(layers).buffer_unordered(LAYERS_AT_ONCE_MAX).try_collect::<()>().await?;
-        let name = self.name.clone();
         let missing = |_| Err(Error::Image("a layer is missing".into()));
         blocking(move || store.add(&manifest_bytes, &config_bytes, &[name], missing)).await
     }
 
-    /// The manifest for this machine.
-    async fn manifest(&self) -> Result<Vec<u8>> {
+    /// The name with the digest that it resolves to, which may be that of an index, and the manifest for this machine.
+    async fn manifest(&self) -> Result<(Reference, Vec<u8>)> {
+        let mut name = self.name.clone();
         let mut reference = self.name.digest.clone().or_else(|| self.name.tag.clone()).unwrap_or_default();
         for _ in 0..=INDEX_DEPTH_MAX {
             let bytes = self.repository.manifest(&reference).await?;
+            name.digest.get_or_insert_with(|| digest_of(&bytes));
             // The parser's words could quote the answer of a server that is no registry.
             let index: Index = serde_json::from_slice(&bytes)
                 .map_err(|_| Error::Image("the answer is no manifest".into()))?;
             if index.manifests.is_empty() {
-                return Ok(bytes);
+                return Ok((name, bytes));
             }
             let for_here =
                 index.manifests.iter().find(|it| it.platform.as_ref().is_some_and(Platform::runs_here));

@@ -42,6 +42,9 @@ pub struct Image {
     pub tags: BTreeSet<String>,
     /// `registry/repository@digest` names that mean it.
     pub digests: BTreeSet<String>,
+    /// Names of this platform's manifest inside a multi-platform index. They find the image, but CRI does not report them.
+    #[serde(default)]
+    pub platform_digests: BTreeSet<String>,
     /// Bytes of its layers, uncompressed.
     pub size: u64,
     /// Its layer directories, the lowest first.
@@ -175,7 +178,9 @@ impl Store {
             let digest = reference.digest.as_ref().map(|digest| reference.at(digest));
             let tag = if digest.is_none() { reference.tagged() } else { None };
             catalogue.values().find(|image| {
-                digest.as_ref().is_some_and(|name| image.digests.contains(name))
+                digest
+                    .as_ref()
+                    .is_some_and(|name| image.digests.contains(name) || image.platform_digests.contains(name))
                     || tag.as_ref().is_some_and(|name| image.tags.contains(name))
             })
         });
@@ -215,6 +220,7 @@ impl Store {
             id,
             tags: BTreeSet::new(),
             digests: BTreeSet::new(),
+            platform_digests: BTreeSet::new(),
             size,
             layers: lease.layers.iter().map(|layer| directory_name(&layer.chain_id)).collect(),
             defaults: config.config,
@@ -335,11 +341,12 @@ impl Store {
         if let Some(old) = catalogue.get(&image.id) {
             image.tags.extend(old.tags.iter().cloned());
             image.digests.extend(old.digests.iter().cloned());
+            image.platform_digests.extend(old.platform_digests.iter().cloned());
             image.pinned = old.pinned;
         }
         for name in names {
-            image.digests.insert(name.at(manifest_digest));
-            image.digests.extend(name.digest.as_ref().map(|digest| name.at(digest)));
+            image.digests.insert(name.at(name.digest.as_deref().unwrap_or(manifest_digest)));
+            image.platform_digests.insert(name.at(manifest_digest));
             let Some(tag) = name.tagged() else { continue };
             for other in catalogue.values_mut() {
                 // What a newer file replaced goes like any other image.
@@ -413,8 +420,11 @@ impl Store {
     fn sweep_documents(&self) -> Result<()> {
         let catalogue = self.catalogue.lock();
         let digests = catalogue.values().flat_map(|image| {
-            let manifests =
-                image.digests.iter().filter_map(|name| name.split_once('@')).map(|(_, digest)| digest);
+            let manifests = image
+                .digests
+                .union(&image.platform_digests)
+                .filter_map(|name| name.split_once('@'))
+                .map(|(_, digest)| digest);
             manifests.chain([image.id.as_str()])
         });
         let needed: BTreeSet<&str> = digests.filter_map(|digest| digest.strip_prefix("sha256:")).collect();

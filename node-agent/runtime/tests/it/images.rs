@@ -315,3 +315,42 @@ fn layers_that_a_power_cut_may_have_damaged_are_forgotten() {
     archive::import(&store, &archive_path, None).unwrap();
     assert!(store.find("app:1").is_some());
 }
+
+#[test]
+fn an_imported_multi_platform_image_is_found_by_both_digests() {
+    use kontiki_runtime::image::config::{CONFIG, CONTAINERD_NAME, INDEX, MANIFEST};
+    use serde_json::json;
+    if !is_root() {
+        return;
+    }
+    let mut files = Vec::new();
+    let mut blob = |kind: &str, text: String| {
+        let digest = digest_of(text.as_bytes());
+        let descriptor = json!({"mediaType": kind, "digest": digest, "size": text.len()});
+        files.push((format!("blobs/{}", digest.replace(':', "/")), text));
+        descriptor
+    };
+    let layer = blob("application/vnd.oci.image.layer.v1.tar", "\0".repeat(1024));
+    let rootfs = json!({"type": "layers", "diff_ids": [layer["digest"]]});
+    let config = blob(
+        CONFIG,
+        json!({"architecture": "amd64", "os": "linux", "config": {}, "rootfs": rootfs}).to_string(),
+    );
+    let manifest =
+        blob(MANIFEST, json!({"schemaVersion": 2, "config": config, "layers": [layer]}).to_string());
+    let mut index = blob(INDEX, json!({"schemaVersion": 2, "manifests": [manifest]}).to_string());
+    index["annotations"] = json!({CONTAINERD_NAME: "example.com/app:1"});
+    files.push(("index.json".into(), json!({"schemaVersion": 2, "manifests": [index]}).to_string()));
+    let entries: Vec<_> =
+        files.iter().map(|(path, text)| (&**path, tar::EntryType::Regular, &**text)).collect();
+    let directory = tempfile::tempdir().unwrap();
+    std::fs::write(directory.path().join("app.tar"), tar_of(&entries)).unwrap();
+
+    let store = Store::open(directory.path().join("store")).unwrap();
+    archive::import(&store, &directory.path().join("app.tar"), None).unwrap();
+    let [by_index, by_manifest] =
+        [index, manifest].map(|blob| format!("example.com/app@{}", blob["digest"].as_str().unwrap()));
+    for name in ["example.com/app:1", &by_index, &by_manifest] {
+        assert_eq!(store.find(name).unwrap().digests, BTreeSet::from([by_index.clone()]));
+    }
+}
