@@ -197,13 +197,18 @@ fn plugin(volume: &Volume) -> &'static str {
 
 /// Whether containers may never write to a volume.
 pub fn is_read_only(volume: &Volume) -> bool {
+    is_generated(volume)
+        || volume.persistent_volume_claim.as_ref().is_some_and(|claim| claim.read_only == Some(true))
+        || volume.csi.as_ref().is_some_and(|source| source.read_only == Some(true))
+        || volume.nfs.as_ref().is_some_and(|share| share.read_only == Some(true))
+}
+
+/// Whether the agent generates the files of the volume from API objects.
+fn is_generated(volume: &Volume) -> bool {
     volume.config_map.is_some()
         || volume.secret.is_some()
         || volume.projected.is_some()
         || volume.downward_api.is_some()
-        || volume.persistent_volume_claim.as_ref().is_some_and(|claim| claim.read_only == Some(true))
-        || volume.csi.as_ref().is_some_and(|source| source.read_only == Some(true))
-        || volume.nfs.as_ref().is_some_and(|share| share.read_only == Some(true))
 }
 
 /// Does the work of all volumes of a pod, off the async threads.

@@ -46,6 +46,8 @@ pub enum Error {
     SubPathEscapes(String),
     #[error("failed to prepare subPath {0:?}")]
     PrepareSubPath(String, #[source] io::Error),
+    #[error("failed to create the mount point {0:?} inside another volume")]
+    MountPoint(String, #[source] io::Error),
     #[error(transparent)]
     Budget(#[from] Exceeded),
 }
@@ -66,7 +68,36 @@ pub fn of(
         Some(image) => of_image(variables, mount, image),
         None => one(pod, pod_dir, variables, mount, kernel, &place(at)),
     };
-    mounts.map(one).collect()
+    let mounts = mounts.map(one).collect::<Result<Vec<_>, _>>()?;
+    for (requested, outer) in container.volume_mounts.iter().flatten().zip(&mounts) {
+        let mut volumes = spec::of(pod).volumes.iter().flatten();
+        if volumes.any(|volume| volume.name == requested.name && super::is_generated(volume)) {
+            create_nested_mount_points(outer, &mounts)?;
+        }
+    }
+    Ok(mounts)
+}
+
+/// Creates the mount points inside a volume that only the agent writes. The runtime cannot, because it mounts the volume read-only.
+fn create_nested_mount_points(outer: &v1::Mount, all: &[v1::Mount]) -> Result<(), Error> {
+    for inner in all {
+        let relative = Path::new(&inner.container_path).strip_prefix(&outer.container_path).ok();
+        let relative = relative.and_then(|path| inside(path.to_str()?)).filter(|path| path != Path::new(""));
+        let Some(path) =
+            relative.map(|path| Path::new(&outer.host_path).join(path)).filter(|path| !path.exists())
+        else {
+            continue;
+        };
+        let created = if std::fs::metadata(&inner.host_path).is_ok_and(|source| !source.is_dir()) {
+            path.parent()
+                .map_or(Ok(()), std::fs::create_dir_all)
+                .and_then(|()| std::fs::File::create_new(&path).map(drop))
+        } else {
+            std::fs::create_dir_all(&path)
+        };
+        created.map_err(|error| Error::MountPoint(inner.container_path.clone(), error))?;
+    }
+    Ok(())
 }
 
 fn of_image(
@@ -340,5 +371,28 @@ mod tests {
         Linux.unmount(&place).unwrap();
         assert!(seen && read.iter().all(|text| text == "text"), "{read:?}");
         assert_eq!((mounts, Linux.is_mount_point(&place).unwrap()), (1, false));
+    }
+
+    #[test]
+    fn mount_points_are_created_only_inside_generated_volumes() {
+        let dir = tempfile::tempdir().unwrap();
+        let mounts = [
+            ("config", "/app"),
+            ("cache", "/app/var/cache"),
+            ("null", "/app/file"),
+            ("null", "/app/../out"),
+            ("cache", "/c"),
+            ("config", "/c/d"),
+        ]
+        .map(|(name, path)| serde_json::json!({"name": name, "mountPath": path}));
+        let pod = serde_json::json!({"spec": {"containers": [{"name": "a", "volumeMounts": mounts}], "volumes": [
+        {"name": "config", "configMap": {"name": "c"}}, {"name": "cache", "emptyDir": {}},
+        {"name": "null", "hostPath": {"path": "/dev/null"}}]}});
+        let pod: Pod = serde_json::from_value(pod).unwrap();
+        let mounts =
+            of(&pod, &spec::regular(&pod)[0], dir.path(), &[], &Images::new(), &Fake::default()).unwrap();
+        let (config, cache) = (Path::new(&mounts[0].host_path), Path::new(&mounts[1].host_path));
+        assert!(config.join("var/cache").is_dir() && config.join("file").is_file());
+        assert!(!config.join("../out").exists() && !cache.join("d").exists());
     }
 }
