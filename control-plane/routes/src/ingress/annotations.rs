@@ -36,6 +36,34 @@ const HARMLESS: [&str; 6] = [
     "limit-rate",
 ];
 
+/// Domains of other ingress controllers, with their subdomains. Their annotations are reported, and never followed.
+const FOREIGN_DOMAINS: [&str; 9] = [
+    "ingress.kubernetes.io",
+    "traefik.io",
+    "haproxy.org",
+    "haproxy.com",
+    "haproxy-ingress.github.io",
+    "nginx.org",
+    "nginx.com",
+    "konghq.com",
+    "apisix.apache.org",
+];
+
+/// Parts of annotation names with which those controllers restrict access, in addition to [`GUARDS`].
+const FOREIGN_GUARDS: [&str; 11] = [
+    "middlewares",
+    "tls.options",
+    "plugin",
+    "policies",
+    "jwt",
+    "waf",
+    "app-protect",
+    "allow-list",
+    "deny-list",
+    "blocklist",
+    "inbound-cidrs",
+];
+
 pub(super) struct Annotations<'a> {
     /// By the name without prefix: the whole key, and the value.
     unread: BTreeMap<&'a str, (&'a str, &'a str)>,
@@ -59,6 +87,9 @@ impl<'a> Annotations<'a> {
         }
         // `kontiki.io/prune` is for the manifests directory, and may be on an object of any kind.
         unread.retain(|_, (key, _)| *key != "kontiki.io/prune");
+        // Filed under their whole key, which no reader asks for.
+        let foreign = all.into_iter().flatten().filter(|(key, _)| is_foreign(key));
+        unread.extend(foreign.map(|(key, value)| (key.as_str(), (key.as_str(), value.trim()))));
         let has_guard = unread.keys().any(|name| is_guard(name));
         Self { unread, has_guard, broken: Vec::new(), ignored: Vec::new() }
     }
@@ -106,8 +137,17 @@ impl<'a> Annotations<'a> {
     }
 }
 
+fn is_foreign(key: &str) -> bool {
+    let domain = key.split_once('/').map_or("", |(domain, _)| domain);
+    FOREIGN_DOMAINS.iter().any(|foreign| domain.ends_with(foreign))
+        && !PREFIXES.iter().any(|own| key.starts_with(own))
+}
+
 fn is_guard(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
+    if is_foreign(&name) && FOREIGN_GUARDS.iter().any(|part| name.contains(part)) {
+        return true;
+    }
     GUARDS.iter().any(|part| name.contains(part)) && !HARMLESS.iter().any(|start| name.starts_with(start))
 }
 
@@ -150,5 +190,21 @@ mod tests {
         let mut annotations = Annotations::new(Some(&all));
         annotations.finish();
         assert!(annotations.ignored.is_empty() && annotations.broken.is_empty());
+    }
+
+    #[test]
+    fn protection_by_another_controller_fails_closed() {
+        for (key, broken, ignored) in [
+            ("traefik.ingress.kubernetes.io/router.middlewares", 1, 0),
+            ("haproxy.org/auth-type", 1, 0),
+            ("konghq.com/plugins", 1, 0),
+            ("traefik.ingress.kubernetes.io/router.priority", 0, 1),
+            ("example.com/author", 0, 0),
+        ] {
+            let all = BTreeMap::from([(key.to_owned(), "value".to_owned())]);
+            let mut annotations = Annotations::new(Some(&all));
+            annotations.finish();
+            assert_eq!((annotations.broken.len(), annotations.ignored.len()), (broken, ignored), "{key}");
+        }
     }
 }
