@@ -41,10 +41,10 @@ pub async fn ensure(registry: &Registry) -> Result<(), Status> {
         .try_collect::<()>()
         .await?;
     if apis == Apis::Kubernetes && registry.options().default_storage_class {
-        create_first(registry, "storage.k8s.io", "storageclasses", objects::storage_class()).await?;
+        create_first(registry, "storage.k8s.io", "storageclasses", objects::storage_classes()).await?;
     }
     if apis == Apis::Kubernetes && registry.options().default_ingress_class {
-        create_first(registry, "networking.k8s.io", "ingressclasses", objects::ingress_class()).await?;
+        create_first(registry, "networking.k8s.io", "ingressclasses", vec![objects::ingress_class()]).await?;
     }
     publish_versions(registry).await?;
     registry.repair_claims().await
@@ -77,11 +77,18 @@ fn unless_refused(name: &str, written: Result<(), Status>) -> Result<(), Status>
 }
 
 /// Only where there is no class at all: who has classes of their own may have deleted ours.
-async fn create_first(registry: &Registry, group: &str, plural: &str, class: Value) -> Result<(), Status> {
+async fn create_first(
+    registry: &Registry,
+    group: &str,
+    plural: &str,
+    defaults: Vec<Value>,
+) -> Result<(), Status> {
     let classes = GroupVersionResource::new(group, "v1", plural);
     let all = Scope { resource: classes, namespace: String::new() };
     if registry.list(&all, &ListOptions { limit: 1, ..ListOptions::default() }).await?.items.is_empty() {
-        return create_missing(registry, class).await;
+        for class in defaults {
+            create_missing(registry, class).await?;
+        }
     }
     Ok(())
 }

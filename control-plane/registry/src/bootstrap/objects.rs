@@ -29,11 +29,15 @@ pub(super) fn all(options: &Options) -> Vec<Value> {
 }
 
 /// The class of claims that name none: directories of the node on which their pod runs.
-pub(super) fn storage_class() -> Value {
-    json!({"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": "local",
+/// `local-path` is the same class under the name that k3s uses.
+pub(super) fn storage_classes() -> Vec<Value> {
+    let local = json!({"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": "local",
             "annotations": {"storageclass.kubernetes.io/is-default-class": "true"}},
         "provisioner": "kontiki.io/local", "reclaimPolicy": "Delete", "volumeBindingMode": "WaitForFirstConsumer",
-        "allowVolumeExpansion": true})
+        "allowVolumeExpansion": true});
+    let mut alias = local.clone();
+    alias["metadata"] = json!({"name": "local-path"});
+    vec![local, alias]
 }
 
 /// The class of Ingresses that name none: the nodes serve them.
