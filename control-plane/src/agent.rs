@@ -162,8 +162,11 @@ impl Agent {
         }
         let health = proxy::Health::default();
         let (outages, proxy_health) = (health.outages(), health.clone());
-        let serving = health.clone().serve(options.name.clone(), informers.clone(), stop.clone());
-        spawn(&mut parts, "the health of the service proxy", serving);
+        let has_proxy = !options.disable.contains(&Component::ServiceProxy);
+        if has_proxy {
+            let serving = health.clone().serve(options.name.clone(), informers.clone(), stop.clone());
+            spawn(&mut parts, "the health of the service proxy", serving);
+        }
         let (recorder, events) = Recorder::new(Client::new(objects.clone()), "service-proxy", &options.name);
         spawn(&mut parts, "the events of the service proxy", events.run(stop.clone()));
         let remote_nodes = RemoteNodes::new(&options);
@@ -173,6 +176,10 @@ impl Agent {
             ending.run_until_cancelled(Box::pin(remote.run(&client, &of))).await
         });
         for proxy in options.proxies() {
+            if !has_proxy {
+                proxy.remove().await.map_err(Error::network)?;
+                continue;
+            }
             let proxy = proxy.recording_to(recorder.clone()).following(remote_nodes.reachability());
             let (proxy, of, ending) = (proxy.reporting_to(health.clone()), informers.clone(), stop.clone());
             spawn(&mut parts, "the service proxy", async move { proxy.run(of, ending).await });
@@ -183,7 +190,7 @@ impl Agent {
         });
         let (name, of, ending) = (options.name.clone(), informers.clone(), stop.clone());
         spawn(&mut parts, "load balancers", async move {
-            network::load_balancer::run(name, of, health, ending).await
+            network::load_balancer::run(name, of, has_proxy.then_some(health), ending).await
         });
         let (recorder, writer) =
             Recorder::new(Client::new(objects.clone()), "network-policies", &options.name);
@@ -218,9 +225,9 @@ impl Agent {
         }
         {
             let (name, of, ending) = (options.name.clone(), informers.clone(), stop.clone());
-            let (client, has_own_runtime) = (Client::new(objects.clone()), pod_network.is_some());
+            let (client, is_built_in) = (Client::new(objects.clone()), options.has_built_in_network());
             spawn(&mut parts, "network settings", async move {
-                let published = peers::publish(&name, public_key.as_deref(), has_own_runtime, &client, &of);
+                let published = peers::publish(&name, public_key.as_deref(), is_built_in, &client, &of);
                 ending.run_until_cancelled(Box::pin(published)).await;
             });
         }

@@ -349,7 +349,12 @@ impl Options {
         });
         options.network.encapsulation = self.encapsulation;
         options.network.wireguard = self.wireguard();
+        options.network.cni.conf_dir = (!self.has_built_in_network()).then(|| "/etc/cni/net.d".into());
         Ok(options)
+    }
+
+    pub(crate) fn has_built_in_network(&self) -> bool {
+        self.container_runtime_endpoint.is_none() && !self.disable.contains(&crate::Component::PodNetwork)
     }
 
     pub(crate) fn wireguard(&self) -> Option<network::pod::WireGuard> {

@@ -20,6 +20,11 @@ pub enum Component {
     /// Cluster DNS and the Service `kube-dns`. Pods still ask the address of that Service.
     #[serde(alias = "coredns")]
     Dns,
+    /// The built-in pod network. The CNI plugin that is configured in `/etc/cni/net.d` connects pods instead.
+    PodNetwork,
+    /// The nftables rules for Services, and the health check ports.
+    #[serde(alias = "kube-proxy")]
+    ServiceProxy,
     /// The enforcement of NetworkPolicies.
     NetworkPolicy,
     /// `kontiki history`, `diff`, `undelete` and `rollback`, and the console's pages for them.
@@ -40,6 +45,8 @@ impl Component {
             Self::LocalStorage => &["local-volume"],
             Self::LoadBalancer
             | Self::Dns
+            | Self::PodNetwork
+            | Self::ServiceProxy
             | Self::NetworkPolicy
             | Self::History
             | Self::Monitoring

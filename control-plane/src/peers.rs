@@ -10,7 +10,7 @@ use client::{
     peers::{Peers, WIREGUARD_PUBLIC_KEY},
 };
 use k8s_openapi::api::core::v1::Node;
-use network::pod::{Cni, Peer, PodNetwork, cni::Plugins};
+use network::pod::{Peer, PodNetwork};
 use operations::files::write_private;
 use tokio::time::Instant;
 use tracing::warn;
@@ -21,8 +21,6 @@ use crate::agent::{Error, Options};
 const RETRY_MIN: Duration = Duration::from_millis(200);
 /// How often routes are set although no node has changed: the kernel drops them when an interface goes down.
 const RESYNC: Duration = Duration::from_secs(30);
-/// How often to look for a CNI configuration. The API server refuses a new plugin's pod IPs for up to this long.
-const CNI_CHECK: Duration = Duration::from_secs(5);
 
 /// Keeps routes to the pods of the other nodes. Never ends.
 pub(crate) async fn follow(own: &str, network: &PodNetwork, informers: &Informers) {
@@ -75,14 +73,13 @@ pub(crate) fn make_key(file: &Path) -> Result<(), crate::FileError> {
 pub(crate) async fn publish(
     own: &str,
     key: Option<&str>,
-    has_own_runtime: bool,
+    is_built_in: bool,
     client: &Client,
     informers: &Informers,
 ) {
     let nodes = Peers::follow(informers);
     let mut changes = nodes.changes();
     loop {
-        let is_built_in = has_own_runtime && Plugins::load(&Cni::default()).is_none();
         let mut patch =
             serde_json::json!({"metadata": {"labels": {BUILT_IN_NETWORK: is_built_in.then_some("true")}}});
         if let Some(key) = key {
@@ -93,12 +90,10 @@ pub(crate) async fn publish(
             node.metadata.labels.iter().any(|labels| labels.contains_key(BUILT_IN_NETWORK)) != is_built_in
                 || key.is_some() && public_key(&node) != key
         });
-        let mut pause = CNI_CHECK;
         if is_outdated && let Err(why) = client.merge::<Node>("", own, &patch).await {
             warn!(error = chain(&why), "the node's network settings could not be published");
-            pause = RESYNC;
         }
-        _ = tokio::time::timeout(pause, changes.next_batch()).await;
+        _ = tokio::time::timeout(RESYNC, changes.next_batch()).await;
     }
 }
 

@@ -19,10 +19,7 @@ use client::{
 };
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{ConfigMap, Node};
-use network::{
-    clusterset::{self, Plan, Probes, Tunnel},
-    pod::{Cni, cni::Plugins},
-};
+use network::clusterset::{self, Plan, Probes, Tunnel};
 use parking_lot::Mutex;
 use prometheus_text::{Format, Kind, Page};
 use serde_json::{Value, json};
@@ -54,7 +51,7 @@ pub(crate) struct RemoteNodes {
     internal: Vec<IpNet>,
     /// The API servers that are known by their addresses.
     servers: Vec<IpAddr>,
-    has_own_runtime: bool,
+    has_built_in_network: bool,
     tunnel: Tunnel,
     probes: Probes,
     /// `None` outside a cluster set.
@@ -87,7 +84,7 @@ impl RemoteNodes {
             addresses: options.addresses(),
             internal: options.cluster_cidr.iter().chain(options.service_cidr.iter()).collect(),
             servers: options.servers.iter().filter_map(address).map(|server| server.ip()).collect(),
-            has_own_runtime: options.container_runtime_endpoint.is_none(),
+            has_built_in_network: options.has_built_in_network(),
             tunnel,
             probes: Probes::default(),
             status: Mutex::default(),
@@ -189,7 +186,7 @@ impl RemoteNodes {
                 peers::make_key(&self.key_file).map_err(|why| ("SetupFailed", chain(&why)))?;
             }
             let guarded = self.tunnel.guard(plan, closed).await;
-            if !self.has_own_runtime || Plugins::load(&Cni::default()).is_some() {
+            if !self.has_built_in_network {
                 let why = "the network between clusters needs the built-in container runtime and pod network";
                 return Err(("UnsupportedPodNetwork", why.to_owned()));
             }

@@ -95,7 +95,7 @@ pub struct Agent {
     /// CA certificates of the receivers of logs [default: those of the system]
     #[arg(long, value_name = "FILE")]
     logs_ca: Option<PathBuf>,
-    /// Built-in components to switch off: ingress, servicelb, local-storage, dns, network-policy, history, monitoring, console, kept-logs. Give all machines the same
+    /// Built-in components to switch off: ingress, servicelb, local-storage, dns, pod-network, service-proxy, network-policy, history, monitoring, console, kept-logs. Give all machines the same
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     disable: Vec<Component>,
     /// Proxy for image pulls over plain HTTP

@@ -74,7 +74,7 @@ pub struct Server {
     /// Directory of manifests that are applied and pruned [default on an installed machine: /etc/kontiki/manifests]
     #[arg(long, value_name = "DIR")]
     manifests_dir: Option<PathBuf>,
-    /// Built-in components to switch off: ingress, servicelb, local-storage, dns, network-policy, history, monitoring, console, kept-logs. Give all machines the same
+    /// Built-in components to switch off: ingress, servicelb, local-storage, dns, pod-network, service-proxy, network-policy, history, monitoring, console, kept-logs. Give all machines the same
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     disable: Vec<Component>,
     /// An existing Prometheus for the console: a URL, or NAMESPACE/SERVICE:PORT [default: that of `kontiki addon`, if enabled]

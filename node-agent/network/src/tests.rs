@@ -127,7 +127,6 @@ impl Node {
         };
         let state = tempfile::tempdir().unwrap();
         let mut options = pod::Options::new("test", state.path().into());
-        options.cni.conf_dir = None;
         options.node_addresses.clone_from(&peer.addresses);
         options.pod_cidrs.clone_from(&peer.pod_cidrs);
         let network = PodNetwork::new(options).unwrap();
@@ -395,7 +394,6 @@ fn a_pod_is_reached_at_once_at_an_address_that_another_had() {
     let Some(node) = namespace("kontiki-reuse-node") else { return };
     let state = tempfile::tempdir().unwrap();
     let mut options = pod::Options::new("test", state.path().into());
-    options.cni.conf_dir = None;
     options.mtu = Some(1500);
     // It has room for one pod.
     options.pod_cidrs = vec!["10.244.1.0/30".parse().unwrap()];

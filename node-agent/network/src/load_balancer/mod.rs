@@ -27,11 +27,22 @@ use self::plan::Plan;
 use crate::proxy::Health;
 
 /// Works for the node of this name until shutdown, and then gives its addresses up.
+/// Without `proxies`, the health check ports are left to another service proxy.
 #[boxed]
-pub async fn run(node_name: String, informers: Informers, proxies: Health, shutdown: CancellationToken) {
+pub async fn run(
+    node_name: String,
+    informers: Informers,
+    proxies: Option<Health>,
+    shutdown: CancellationToken,
+) {
     let (plans, current) = watch::channel(Plan::default());
     let planned = async {
-        tokio::join!(follow(&node_name, &informers, plans), health::serve(current.clone(), proxies))
+        let health = async {
+            if let Some(proxies) = proxies {
+                health::serve(current.clone(), proxies).await;
+            }
+        };
+        tokio::join!(follow(&node_name, &informers, plans), health)
     };
     tokio::join!(shutdown.run_until_cancelled(planned), speaker::run(current.clone(), &shutdown));
 }

@@ -248,4 +248,17 @@ mod tests {
             ]
         );
     }
+
+    #[tokio::test]
+    async fn a_network_that_selects_cni_waits_for_its_configuration() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut options = crate::pod::Options::new("test", directory.path().join("state"));
+        assert_eq!(options.cni.conf_dir, None, "CNI must be selected deliberately");
+        options.cni.conf_dir = Some(directory.path().into());
+        options.pod_cidrs = vec!["10.244.1.0/24".parse().unwrap()];
+        let network = crate::pod::PodNetwork::new(options).unwrap();
+        assert!(network.not_ready().unwrap().contains("no CNI configuration"));
+        prepare(directory.path());
+        assert_eq!(network.not_ready(), None);
+    }
 }

@@ -16,7 +16,7 @@
 //! another. Traffic that leaves the cluster is masqueraded. [`PodNetwork::maintain`] puts back what other programs delete.
 //!
 //! [`PodNetwork::attach`] and [`PodNetwork::detach`] may be repeated after any failure. Addresses are reserved on disk
-//! before they are used. A CNI configuration, when there is one, replaces all of this for attaching and detaching.
+//! before they are used. A CNI plugin, if the options select one, replaces all of this for attaching and detaching.
 
 pub mod cni;
 mod error;
@@ -119,10 +119,12 @@ impl PodNetwork {
 
     /// Why no pod can be attached now, if so: what CRI reports as the condition `NetworkReady`.
     pub fn not_ready(&self) -> Option<String> {
-        if self.cidrs.lock().is_empty() && cni::Plugins::load(&self.options.cni).is_none() {
-            return Some("the node has no pod CIDR yet, and there is no CNI configuration".into());
+        match &self.options.cni.conf_dir {
+            Some(directory) => cni::Plugins::load(&self.options.cni)
+                .is_none()
+                .then(|| format!("there is no CNI configuration in {}", directory.display())),
+            None => self.cidrs.lock().is_empty().then(|| "the node has no pod CIDR yet".into()),
         }
-        None
     }
 
     /// Sets the pod CIDRs and prepares routes and rules for them.
@@ -142,7 +144,7 @@ impl PodNetwork {
     #[boxed]
     pub async fn start_wireguard(&self) -> Result<Option<String>> {
         let Some(settings) = &self.options.wireguard else { return Ok(None) };
-        if cni::Plugins::load(&self.options.cni).is_some() {
+        if self.options.cni.conf_dir.is_some() {
             return Err(Error::Invalid(
                 "WireGuard cannot be used with a CNI configuration: use the plugin's encryption".into(),
             ));
@@ -191,7 +193,7 @@ impl PodNetwork {
             }
             text += &nft::masquerade_rules(options, &cidrs, peers.as_deref().unwrap_or_default());
             // With a CNI plugin, answers to the proxy's address might not find this node.
-            let routed = if cni::Plugins::load(&options.cni).is_some() { &[] } else { &cidrs[..] };
+            let routed = if options.cni.conf_dir.is_some() { &[] } else { &cidrs[..] };
             text += &nft::ingress_proxy_rules(options, routed);
         }
         text += &nft::source_rules(options, &cidrs);
@@ -203,7 +205,7 @@ impl PodNetwork {
     async fn route_all(&self, cidrs: Vec<IpNet>) -> Result<()> {
         links::route_all(&self.options, &cidrs, self.ipam().all()?).await?;
         // A CNI plugin may use the same addresses in a larger network.
-        let own = if cni::Plugins::load(&self.options.cni).is_some() { Vec::new() } else { cidrs.clone() };
+        let own = if self.options.cni.conf_dir.is_some() { Vec::new() } else { cidrs.clone() };
         routes::refuse_unused(own, self.options.interface_group()).await?;
         let peers = self.peers.lock().clone();
         if let Some(peers) = peers
@@ -259,7 +261,7 @@ impl PodNetwork {
             return plugins.for_pod(id, pod).add(id, namespace, &cache).await;
         }
         let cidrs = self.pod_cidrs();
-        if cidrs.is_empty() {
+        if cidrs.is_empty() || self.options.cni.conf_dir.is_some() {
             return Err(Error::NotReady(self.not_ready().unwrap_or_default()));
         }
         self.ensure_prepared().await?;
@@ -371,7 +373,7 @@ impl PodNetwork {
             return settings.configure(&self.options.node_addresses, &peers).await.and(routed);
         }
         // A CNI plugin that connects networks brings its own tunnels.
-        let has_plugin = cni::Plugins::load(&self.options.cni).is_some();
+        let has_plugin = self.options.cni.conf_dir.is_some();
         let encapsulation = if has_plugin { Encapsulation::Never } else { self.options.encapsulation };
         routes::set(
             Peer { addresses: self.options.node_addresses.clone(), pod_cidrs, public_key: None },

@@ -51,7 +51,7 @@ pub struct Options {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Cni {
-    /// The first `*.conflist` or `*.conf` in here wins over the built-in network. None switches CNI off.
+    /// The first `*.conflist` or `*.conf` in here connects pods. `None`, the default, selects the built-in network.
     pub conf_dir: Option<PathBuf>,
     /// Directories of CNI plugin binaries.
     pub bin_dirs: Vec<PathBuf>,
@@ -59,10 +59,7 @@ pub struct Cni {
 
 impl Default for Cni {
     fn default() -> Self {
-        Self {
-            conf_dir: Some("/etc/cni/net.d".into()),
-            bin_dirs: vec!["/opt/cni/bin".into(), "/usr/lib/cni".into()],
-        }
+        Self { conf_dir: None, bin_dirs: vec!["/opt/cni/bin".into(), "/usr/lib/cni".into()] }
     }
 }
 
