@@ -12,6 +12,7 @@ use k8s_openapi::api::{core::v1::Node, networking::v1::NetworkPolicy};
 
 use super::{
     facts::{Manifest, Pod},
+    ranges::Ranges,
     rules::Protocol,
     spec::Policy,
 };
@@ -40,6 +41,11 @@ pub struct Cluster {
 struct NodeNetwork {
     is_built_in: bool,
     pod_cidrs: Vec<IpNet>,
+}
+
+/// The key of the pod that stands for cluster DNS. No real pod can have this name.
+fn dns_key() -> ObjectKey {
+    ObjectKey::new("kube-system", "kontiki:dns")
 }
 
 impl Cluster {
@@ -82,8 +88,15 @@ impl Cluster {
             ports: vec![("dns".to_owned(), Protocol::Udp, 53), ("dns-tcp".to_owned(), Protocol::Tcp, 53)],
             ..Pod::default()
         };
-        // No real pod can have this name.
-        self.pods.insert(ObjectKey::new("kube-system", "kontiki:dns"), pod);
+        self.pods.insert(dns_key(), pod);
+    }
+
+    /// The address of cluster DNS, if the blocks cover a node's pod CIDR. In other clusters a DNS pod could be there.
+    pub fn dns_in(&self, blocks: &Ranges) -> &[IpAddr] {
+        let mut cidrs = self.networks.values().flat_map(|network| &network.pod_cidrs);
+        let is_covered =
+            cidrs.any(|cidr| blocks.contains(cidr.network()) && blocks.contains(cidr.broadcast()));
+        self.pods.get(&dns_key()).filter(|_| is_covered).map_or(&[], |dns| &dns.addresses)
     }
 
     /// Records the pod CIDRs of these nodes, and lets policies name their ingress proxies as they name an ingress controller.

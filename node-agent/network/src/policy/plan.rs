@@ -166,6 +166,7 @@ impl<'a> Namespace<'a> {
             pods.extend(
                 proxies.iter().filter(|(node, _)| opening.blocks.contains(*node)).map(|(_, proxy)| *proxy),
             );
+            pods.extend(self.cluster.dns_in(&opening.blocks));
         }
         let pods = pods.into_iter().map(Element::Address);
         let blocks = opening.blocks.iter().map(|(first, last)| Element::Range(first, last));

@@ -382,6 +382,18 @@ fn cluster_dns_is_a_pod_of_kube_system() {
 }
 
 #[test]
+fn a_block_with_a_pod_cidr_admits_cluster_dns() {
+    let node = json!({"metadata": {"name": "n1"}, "spec": {"podCIDRs": ["10.0.1.0/24"]}});
+    for (cidr, expected) in [("10.0.0.0/16", true), ("10.0.1.0/25", false)] {
+        let mut cluster = cluster();
+        cluster.put_nodes([serde_json::from_value(node.clone()).unwrap()].iter());
+        let egress = json!([{"to": [{"ipBlock": {"cidr": cidr}}]}]);
+        put_policy(&mut cluster, "x/p", &json!({"policyTypes": ["Egress"], "egress": egress}));
+        assert_eq!(reaches(&cluster, "x/a > 10.96.0.10 udp 53"), expected, "{cidr}");
+    }
+}
+
+#[test]
 fn an_address_is_never_judged_by_the_rules_of_its_last_owner() {
     let mut cluster = cluster();
     put_policy(&mut cluster, "x/p", &json!({"ingress": [{"from": [{"podSelector": {}}]}]}));
