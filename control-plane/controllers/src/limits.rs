@@ -135,3 +135,6 @@ pub const MIGRATION_SETTLE: Duration = Duration::from_secs(3);
 pub const MIGRATION_RESOURCE_WAIT: Duration = Duration::from_secs(60);
 /// Bytes of the message that says why a migration failed. It quotes a refusal, which can be long.
 pub const MIGRATION_MESSAGE_BYTES_MAX: usize = 1024;
+
+/// Minimum time between two writes of load balancer addresses that another controller keeps removing.
+pub(crate) const ADDRESS_CONFLICT_BACKOFF: Duration = Duration::from_secs(30);

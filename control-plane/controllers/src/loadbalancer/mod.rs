@@ -183,6 +183,11 @@ impl Reconcile for Controller {
         if addresses == plan::given(&service) && is_announced == plan::is_announced(&service) {
             return Ok(After::Change);
         }
+        if let Some(delay) = plan::conflict_backoff(&service, client::clock::now()) {
+            let message = "the addresses were removed; if another load balancer is installed, set `disable: [servicelb]`";
+            self.recorder.warning(&*service, "SyncLoadBalancerFailed", message.to_owned());
+            return Ok(After::Delay(delay));
+        }
         let patch = status(&service, &addresses, is_announced);
         let written = self
             .client

@@ -129,6 +129,14 @@ pub(super) fn is_of_another(service: &Service) -> bool {
     !given.is_empty() && !is_announced(service) && !is_ours
 }
 
+/// How long to wait before restoring addresses that another controller removed. It leaves our condition, which dates our last write.
+pub(super) fn conflict_backoff(service: &Service, now: jiff::Timestamp) -> Option<std::time::Duration> {
+    let conditions = service.status.as_ref()?.conditions.as_ref().filter(|_| given(service).is_empty())?;
+    let ours = conditions.iter().find(|one| one.type_ == AT_NODES || one.type_ == ANNOUNCED)?;
+    let elapsed = now.duration_since(ours.last_transition_time.0).unsigned_abs();
+    crate::limits::ADDRESS_CONFLICT_BACKOFF.checked_sub(elapsed)
+}
+
 /// The message of [`AT_NODES`]. Another balancer leaves the condition in place, so a checksum tells whose the addresses are.
 pub(super) fn at_nodes_message(addresses: &[String]) -> String {
     let sum = digest(&SHA256, addresses.join(",").as_bytes());
@@ -270,5 +278,20 @@ mod tests {
             let node: Node = serde_json::from_value(node).unwrap();
             assert_eq!(offered(&node).is_some(), offers, "{label}");
         }
+    }
+
+    #[test]
+    fn removed_addresses_are_restored_after_a_backoff() {
+        let backoff = |ingress: serde_json::Value, second| {
+            let ours = serde_json::json!({"type": AT_NODES, "status": "True", "reason": "", "message": "",
+            "lastTransitionTime": "1970-01-01T00:00:00Z"});
+            let service =
+                serde_json::json!({"status": {"loadBalancer": {"ingress": ingress}, "conditions": [ours]}});
+            let now = jiff::Timestamp::from_second(second).unwrap();
+            conflict_backoff(&serde_json::from_value(service).unwrap(), now).map(|delay| delay.as_secs())
+        };
+        assert_eq!(backoff(serde_json::json!([]), 1), Some(29));
+        assert_eq!(backoff(serde_json::json!([]), 31), None);
+        assert_eq!(backoff(serde_json::json!([{"ip": "192.0.2.1"}]), 1), None);
     }
 }
