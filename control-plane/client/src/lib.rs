@@ -33,6 +33,10 @@
 //! that lost its Lease is refused (invariant C4); an object that cannot be decoded or handled
 //! fails alone (invariant C5); every queue and buffer has a bound (`limits`).
 
+k8s_openapi::k8s_if_le_1_36! {
+    compile_error!("Kontiki needs the Kubernetes v1.37 types: enable the feature `v1_37` of k8s-openapi instead of an older version");
+}
+
 pub mod attachments;
 pub mod backoff;
 pub mod clock;

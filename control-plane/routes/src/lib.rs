@@ -11,6 +11,10 @@
 //!
 //! What asks for a protection that cannot be given is refused, never served without it.
 
+k8s_openapi::k8s_if_le_1_36! {
+    compile_error!("Kontiki needs the Kubernetes v1.37 types: enable the feature `v1_37` of k8s-openapi instead of an older version");
+}
+
 pub mod access;
 pub mod affinity;
 pub mod backends;
