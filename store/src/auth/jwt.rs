@@ -14,10 +14,8 @@
 
 use std::str::FromStr;
 
-use jsonwebtoken::{
-    Algorithm, AlgorithmFamily, DecodingKey, EncodingKey, Header, Validation, decode, encode,
-};
-use key_pair::{JwtKey, Kind};
+use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, EncodingKey, Header};
+use key_pair::{JwtKey, Kind, jwt};
 use serde::{Deserialize, Serialize};
 
 /// How tokens are signed.
@@ -83,17 +81,12 @@ impl Signer {
     pub fn sign(&self, user: &str, revision: u64, now_s: u64) -> Option<String> {
         let exp = now_s.saturating_add(self.ttl_s);
         let claims = Claims { username: user.to_owned(), revision, exp };
-        encode(&Header::new(self.algorithm), &claims, self.signs.as_ref()?).ok()
+        jwt::sign(&Header::new(self.algorithm), &claims, self.signs.as_ref()?).ok()
     }
 
     /// User and revision of a token that is good.
     pub fn recognize(&self, token: &str, now_s: u64) -> Option<(String, u64)> {
-        let mut wanted = Validation::new(self.algorithm);
-        // The claims are ours to judge, by the time we are told.
-        wanted.required_spec_claims.clear();
-        wanted.validate_exp = false;
-        wanted.validate_aud = false;
-        let Claims { username, revision, exp } = decode(token, &self.recognizes, &wanted).ok()?.claims;
+        let Claims { username, revision, exp } = jwt::verify(token, &self.recognizes, self.algorithm).ok()?;
         (now_s < exp).then_some((username, revision))
     }
 }

@@ -3,6 +3,8 @@
 //! Generated keys are ECDSA P-256. The algorithm is named here because rcgen's default differs between its patch releases.
 //! Keys that users supply may be ECDSA, RSA or Ed25519, in PKCS #8, SEC1 or PKCS #1.
 
+pub mod jwt;
+
 use aws_lc_rs::{
     encoding::AsDer as _,
     signature::{ECDSA_P256_SHA256_FIXED_SIGNING, ECDSA_P384_SHA384_FIXED_SIGNING, EcdsaKeyPair, RsaKeyPair},

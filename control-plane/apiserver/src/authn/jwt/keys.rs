@@ -9,7 +9,7 @@ use bytes::Bytes;
 use http::{Request, header};
 use http_body_util::{BodyExt, Limited};
 use http_client::{Client, full, tls::Trust};
-use jsonwebtoken::{Algorithm, DecodingKey, Validation, jwk::Jwk};
+use jsonwebtoken::{Algorithm, DecodingKey, jwk::Jwk};
 use serde_json::Value;
 use tokio::{sync::Mutex, time::Instant};
 
@@ -152,13 +152,6 @@ fn read(key: &Value) -> Option<Key> {
 }
 
 fn check(keys: &[Key], token: &str, header: &jsonwebtoken::Header) -> Option<Claims> {
-    let mut rules = Validation::new(header.alg);
-    // Times and audiences are looked at later, in upstream's words.
-    rules.required_spec_claims.clear();
-    (rules.validate_aud, rules.validate_exp, rules.validate_nbf) = (false, false, false);
-    let named = keys.iter().filter(|key| header.kid.is_none() || key.id == header.kid);
-    named
-        .into_iter()
-        .find_map(|key| jsonwebtoken::decode::<Claims>(token, &key.key, &rules).ok())
-        .map(|token| token.claims)
+    let mut named = keys.iter().filter(|key| header.kid.is_none() || key.id == header.kid);
+    named.find_map(|key| key_pair::jwt::verify(token, &key.key, header.alg).ok())
 }

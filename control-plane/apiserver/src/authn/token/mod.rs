@@ -13,12 +13,11 @@ use std::sync::{
 };
 
 use arc_swap::ArcSwap;
-use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use jsonwebtoken::{
-    Algorithm, DecodingKey, EncodingKey, Header, Validation,
-    jwk::{Jwk, JwkSet, PublicKeyUse, ThumbprintHash},
+    Algorithm, DecodingKey, EncodingKey, Header,
+    jwk::{Jwk, JwkSet, PublicKeyUse},
 };
-use key_pair::{JwtKey, Kind};
+use key_pair::{JwtKey, Kind, jwt};
 use serde::{Deserialize, Serialize};
 
 /// A reference inside the claims.
@@ -174,7 +173,7 @@ impl Issuer {
         let key = &keys[0];
         let mut header = Header::new(key.algorithm);
         header.kid = Some(key.id.clone());
-        jsonwebtoken::encode(&header, claims, &key.sign)
+        jwt::sign(&header, claims, &key.sign)
     }
 
     /// Checks signature, issuer, times and audience; not yet the objects the token is bound to.
@@ -184,15 +183,11 @@ impl Issuer {
             |key: &&Key| header.kid.as_ref().is_none_or(|kid| *kid == key.id) && header.alg == key.algorithm;
         let keys = self.keys.load_full();
         let key = keys.iter().find(known).ok_or(Refusal::Malformed)?;
-        let mut rules = Validation::new(key.algorithm);
-        rules.set_issuer(&[self.name.as_str(), legacy::ISSUER]);
-        rules.set_required_spec_claims(&["iss", "sub"]);
-        rules.validate_aud = false;
-        rules.validate_exp = false;
-        rules.validate_nbf = false;
-        let signed = jsonwebtoken::decode::<serde_json::Value>(token, &key.verify, &rules)
-            .map_err(|error| Refusal::Invalid(error.to_string()))?
-            .claims;
+        let signed: serde_json::Value = jwt::verify(token, &key.verify, key.algorithm)
+            .map_err(|error| Refusal::Invalid(error.to_string()))?;
+        if signed["iss"] != self.name.as_str() && signed["iss"] != legacy::ISSUER {
+            return Err(Refusal::Invalid("the token is from another issuer".into()));
+        }
         let claims = if signed["iss"] == legacy::ISSUER {
             serde_json::from_value(signed)
                 .map(|claims: legacy::LegacyClaims| claims.bound(&self.audiences, now))
@@ -262,17 +257,9 @@ impl Key {
             Kind::Rsa => (Algorithm::RS256, EncodingKey::from_rsa_der(&key.private)),
             Kind::Ed25519 => (Algorithm::EdDSA, EncodingKey::from_ed_der(&key.private)),
         };
-        let mut public = if key.kind == Kind::Ed25519 {
-            // RFC 8037. `from_encoding_key` panics for this kind.
-            let x = URL_SAFE_NO_PAD.encode(&key.public);
-            serde_json::from_value(
-                serde_json::json!({"kty": "OKP", "crv": "Ed25519", "alg": "EdDSA", "x": x}),
-            )?
-        } else {
-            Jwk::from_encoding_key(&sign, algorithm)?
-        };
-        let id = public.thumbprint(ThumbprintHash::SHA256);
-        public.common.key_id = Some(id.clone());
+        let mut public = jwt::public_jwk(key)?;
+        let id = public.common.key_id.clone().unwrap_or_default();
+        public.common.key_algorithm = Some(format!("{algorithm:?}").parse()?);
         public.common.public_key_use = Some(PublicKeyUse::Signature);
         let verify = DecodingKey::from_jwk(&public)?;
         Ok(Self { id, algorithm, sign, verify, public })
@@ -347,6 +334,13 @@ mod tests {
             assert_eq!(issuer.verify(&token, &[], at(1500)), Ok(claims(1000, 2000)), "{algorithm}");
             assert_eq!(serde_json::to_value(issuer.jwks()).unwrap()["keys"][0]["alg"], algorithm);
         }
+    }
+
+    #[test]
+    fn a_token_of_another_issuer_is_refused() {
+        let issuer = issuer(&key());
+        let token = issuer.sign(&Claims { iss: "https://other.test".into(), ..claims(1000, 2000) }).unwrap();
+        assert!(matches!(issuer.verify(&token, &[], at(1500)), Err(Refusal::Invalid(_))));
     }
 
     #[test]
