@@ -82,19 +82,22 @@ impl PeerHandler for Inbound {
 
     async fn vote(&self, frame: Bytes) -> Result<Bytes, Status> {
         let ballot = codec::decode_owned(&frame).map_err(malformed)?;
-        let answer = self.group.consensus.raft.vote(convert::ballot(ballot)).await.map_err(stopped)?;
+        let call = self.group.consensus.raft.vote(convert::ballot(ballot));
+        let answer = self.group.consensus.log_filter.apply(call).await.map_err(stopped)?;
         Ok(encoded(&convert::ballot_answer_record(&answer)))
     }
 
     async fn pre_vote(&self, frame: Bytes) -> Result<Bytes, Status> {
         let ballot = codec::decode_owned(&frame).map_err(malformed)?;
-        let answer = self.group.consensus.raft.pre_vote(convert::ballot(ballot)).await.map_err(stopped)?;
+        let call = self.group.consensus.raft.pre_vote(convert::ballot(ballot));
+        let answer = self.group.consensus.log_filter.apply(call).await.map_err(stopped)?;
         Ok(encoded(&convert::ballot_answer_record(&answer)))
     }
 
     async fn transfer_leader(&self, frame: Bytes) -> Result<Bytes, Status> {
         let transfer = convert::transfer(codec::decode_owned(&frame).map_err(malformed)?);
-        let answer = self.group.consensus.raft.handle_transfer_leader(transfer).await.map_err(stopped)?;
+        let call = self.group.consensus.raft.handle_transfer_leader(transfer);
+        let answer = self.group.consensus.log_filter.apply(call).await.map_err(stopped)?;
         Ok(encoded(&convert::transfer_answer_record(&answer)))
     }
 
@@ -119,7 +122,8 @@ impl PeerHandler for Inbound {
         receive(chunks, &image, machine.work()).await?;
         let snapshot = Snapshot { meta, snapshot: Image::Received(Arc::new(image)) };
         let raft = &self.group.consensus.raft;
-        let answer = raft.install_full_snapshot(convert::vote(header.vote), snapshot).await;
+        let call = raft.install_full_snapshot(convert::vote(header.vote), snapshot);
+        let answer = self.group.consensus.log_filter.apply(call).await;
         let answer = answer.map_err(stopped)?;
         Ok(encoded(&record::SnapshotAnswer { vote: convert::vote_record(&answer.vote) }))
     }

@@ -10,6 +10,7 @@
 //! | [`outbound`] | our connections to its network |
 //! | [`inbound`] | what peers send to its interface |
 //! | [`lagging_peers`] | its purges to what members need that are far behind |
+//! | [`logging`] | its log levels to ours |
 //! | [`convert`] | its types to our records and back |
 
 mod config;
@@ -19,6 +20,7 @@ pub(crate) mod group;
 pub(crate) mod inbound;
 mod lagging_peers;
 mod log_store;
+mod logging;
 pub(crate) mod machine;
 mod outbound;
 
@@ -53,4 +55,5 @@ openraft::declare_raft_types!(
         NodeId = u64,
         Node = crate::member::Member,
         LeaderId = openraft::impls::leader_id_std::LeaderId<u64, u64>,
+        AsyncRuntime = logging::Runtime,
 );

@@ -12,6 +12,7 @@ use openraft::metrics::RaftServerMetrics;
 use openraft::{Instant as _, Raft, RaftMetrics};
 
 use crate::adapter::Types;
+use crate::adapter::logging::LogFilter;
 use crate::adapter::machine::Machine;
 use crate::error::Error;
 use crate::failure::StorageFailure;
@@ -24,6 +25,7 @@ pub(crate) struct Consensus {
     /// This member.
     pub(crate) id: MemberId,
     pub(in crate::adapter) raft: Raft<Types, Machine>,
+    pub(in crate::adapter) log_filter: LogFilter,
     pub(super) metrics: WatchReceiverOf<Types, RaftMetrics<Types>>,
     /// The part of the metrics that does not change with each entry: vote, leader, membership.
     pub(super) server_metrics: WatchReceiverOf<Types, RaftServerMetrics<Types>>,

@@ -67,7 +67,8 @@ impl Membership {
             let detail = format!("member {id} was here before, and ids are not used again: choose a new one");
             return Err(Error::Membership(detail).into());
         }
-        let added = self.consensus.raft.add_learner(id.0, member, false).await;
+        let added =
+            self.consensus.log_filter.apply(self.consensus.raft.add_learner(id.0, member, false)).await;
         added.map(|_| Outcome::Done).map_err(|error| self.consensus.write_refusal("adding a learner", error))
     }
 
@@ -171,7 +172,8 @@ impl Membership {
         let raft = self.consensus.raft.clone();
         // openraft writes the second entry of a change from the future that waits for the first. Whoever
         // asked may drop theirs.
-        let changing = tokio::spawn(async move { raft.change_membership(change, retain).await });
+        let changing = async move { raft.change_membership(change, retain).await };
+        let changing = tokio::spawn(self.consensus.log_filter.apply(changing));
         let changed = changing.await.unwrap_or(Err(RaftError::Fatal(Fatal::Stopped)));
         changed.map(|_| Outcome::Done).map_err(|error| self.consensus.write_refusal(action, error))
     }

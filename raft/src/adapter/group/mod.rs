@@ -38,6 +38,7 @@ use self::reads::Reads;
 use super::config;
 use super::lagging_peers::LaggingPeers;
 use super::log_store::LogStore;
+use super::logging::LogFilter;
 use super::machine::Machine;
 use super::outbound::NetworkFactory;
 use crate::error::Error;
@@ -77,7 +78,9 @@ impl Group {
         let store = LogStore::new(log, failure.clone());
         let lagging = LaggingPeers::default();
         let network = NetworkFactory::new(peers.clone(), lagging.clone());
-        let raft = Raft::new(options.id.0, configuration, network, store, machine.clone()).await;
+        let log_filter = LogFilter::for_current_subscriber();
+        let raft =
+            log_filter.apply(Raft::new(options.id.0, configuration, network, store, machine.clone())).await;
         let raft = raft.map_err(|error| {
             let failed = failure.check().err();
             failed.unwrap_or_else(|| Error::broken("starting the group", error.to_string()))
@@ -90,6 +93,7 @@ impl Group {
             metrics: raft.metrics(),
             server_metrics: raft.server_metrics(),
             raft,
+            log_filter,
             failure,
             silence_max: Duration::from_millis(options.election_timeout_max_ms),
         };
@@ -147,7 +151,8 @@ impl Group {
     /// Ends this member's part in the group.
     pub(crate) async fn stop(&self) {
         self.ending.cancel();
-        match tokio::time::timeout(limits::STOP_MAX, self.consensus.raft.shutdown()).await {
+        let shutdown = self.consensus.log_filter.apply(self.consensus.raft.shutdown());
+        match tokio::time::timeout(limits::STOP_MAX, shutdown).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::error!(%error, "the group ended badly"),
             Err(_) => tracing::error!("the group did not end in time"),
