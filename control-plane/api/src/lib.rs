@@ -12,6 +12,7 @@ pub mod discovery;
 mod health;
 pub mod identity;
 mod invalid;
+pub mod json;
 #[doc(hidden)]
 pub mod known_bugs;
 pub mod kubeconfig;

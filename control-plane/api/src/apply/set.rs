@@ -37,7 +37,8 @@ pub enum Element {
 impl Element {
     fn parse(text: &str) -> Option<Self> {
         let (kind, rest) = text.split_once(':')?;
-        let canonical = |text: &str| serde_json::from_str::<Value>(text).ok().map(|value| value.to_string());
+        let canonical =
+            |text: &str| serde_json::from_str::<Value>(text).ok().map(|value| crate::json::canonical(&value));
         match kind {
             "f" => Some(Self::Field(rest.to_owned())),
             "k" => canonical(rest).map(Self::Key),

@@ -53,7 +53,7 @@ pub(super) fn identity(
     keys: Option<&[String]>,
     value: &Value,
 ) -> Option<Element> {
-    let Some(keys) = keys else { return Some(Element::Item(value.to_string())) };
+    let Some(keys) = keys else { return Some(Element::Item(crate::json::canonical(value))) };
     let mut key = Map::new();
     for name in keys {
         let default = || table.field(item, name).and_then(|field| field.default.clone());
@@ -61,7 +61,7 @@ pub(super) fn identity(
             key.insert(name.clone(), part);
         }
     }
-    (!key.is_empty()).then(|| Element::Key(Value::Object(key).to_string()))
+    (!key.is_empty()).then(|| Element::Key(crate::json::canonical(&Value::Object(key))))
 }
 
 fn is_empty_container(value: &Value) -> bool {

@@ -272,7 +272,7 @@ impl Merger<'_> {
 fn identity(key: Option<&str>, item: &Value) -> String {
     match key {
         Some(key) if item.is_object() => item.get(key).map(Value::to_string).unwrap_or_default(),
-        _ => item.to_string(),
+        _ => crate::json::canonical(item),
     }
 }
 

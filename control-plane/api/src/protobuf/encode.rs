@@ -460,6 +460,12 @@ impl<'de> Visitor<'de> for Value<'_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
+        if matches!(self.shape(), Shape::Number | Shape::Quantity)
+            && let Some(key) = map.next_key::<String>()?
+            && let Some(number) = crate::json::number_in(&key, &mut map)?
+        {
+            return self.visit_f64(number);
+        }
         let (union, out, number) = (self.union(), self.out, self.path[0]);
         match &Table::builtin().get(self.ty).shape {
             Shape::Object { .. } => {

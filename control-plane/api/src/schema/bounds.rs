@@ -10,7 +10,11 @@ const RESERVED_KEY: &str = "$serde_json::private::RawValue";
 
 /// Refuses a key that cannot be stored.
 pub(super) fn check_key(key: &str) -> Result<(), String> {
-    if key == RESERVED_KEY { Err(format!("the key {key:?} is reserved")) } else { Ok(()) }
+    if key == RESERVED_KEY || key == crate::json::NUMBER_KEY {
+        Err(format!("the key {key:?} is reserved"))
+    } else {
+        Ok(())
+    }
 }
 
 /// Refuses an object that is too deep, has too many list items, or has a key that cannot be stored.

@@ -124,6 +124,11 @@ impl<'de> Visitor<'de> for Node<'_> {
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Value, A::Error> {
         let mut map = Map::new();
         while let Some(key) = entries.next_key::<String>()? {
+            if map.is_empty()
+                && let Some(number) = crate::json::number_in(&key, &mut entries)?
+            {
+                return self.visit_f64(number);
+            }
             check_key(&key).map_err(A::Error::custom)?;
             *self.objects += usize::from(map.is_empty());
             if *self.objects > DOCUMENT_OBJECTS_MAX {
@@ -147,6 +152,8 @@ impl<'de> Visitor<'de> for Node<'_> {
                 }
             }
         }
+        // Does nothing unless the binary enables `serde_json/preserve_order`.
+        map.sort_keys();
         Ok(Value::Object(map))
     }
 }

@@ -164,7 +164,8 @@ fn in_yaml(head: &[u8], form: Form, items: Vec<Arc<Encoded>>) -> Reply {
         return object::write(200, Encoding::Yaml, &[head, b"]}"].concat());
     }
     let (around, list) = around_items(head, &form)?;
-    let mut text = serde_saphyr::to_string(&around).map_err(Status::internal)?;
+    let mut text =
+        serde_saphyr::to_string(&api::json::Canonical(&Value::Object(around))).map_err(Status::internal)?;
     text.push_str(&format!("{list}:\n"));
     Ok(transcoded(reply::YAML, text.into_bytes(), form, items, put_yaml))
 }
@@ -195,7 +196,7 @@ fn transcoded(
 
 /// Appends an object as an item of a block sequence: a hyphen before its first line, and blanks before the others.
 fn put_yaml(out: &mut Vec<u8>, json: &[u8]) -> Result<(), BoxError> {
-    let item = serde_saphyr::to_string(&serde_json::from_slice::<Value>(json)?)?;
+    let item = serde_saphyr::to_string(&api::json::Canonical(&serde_json::from_slice(json)?))?;
     for (at, line) in item.lines().enumerate() {
         match (at, line) {
             (0, _) => out.extend_from_slice(b"- "),

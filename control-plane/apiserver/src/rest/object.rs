@@ -71,7 +71,11 @@ pub(super) fn write(code: u16, encoding: Encoding, json: &[u8]) -> Reply {
         Encoding::Json => reply::bytes(code, reply::JSON, [json, b"\n"].concat()),
         Encoding::Yaml => {
             let value: Value = serde_json::from_slice(json).map_err(Status::internal)?;
-            reply::bytes(code, reply::YAML, serde_saphyr::to_string(&value).map_err(Status::internal)?)
+            reply::bytes(
+                code,
+                reply::YAML,
+                serde_saphyr::to_string(&api::json::Canonical(&value)).map_err(Status::internal)?,
+            )
         }
         Encoding::Cbor => {
             reply::bytes(code, cbor::MEDIA_TYPE, cbor::from_json(json).map_err(Status::internal)?)

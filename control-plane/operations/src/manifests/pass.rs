@@ -222,7 +222,7 @@ fn resolve<'a>(manifest: &'a Manifest, discovery: &Discovery) -> Result<Resolved
         manifest,
         target: Target::new(served.resource.clone(), namespace, name),
         key: Key(kind.group.clone(), kind.kind.clone(), namespace.to_owned(), name.to_owned()),
-        hash: format!("{:x}", Sha256::digest(object.to_string().as_bytes()))[..24].to_owned(),
+        hash: format!("{:x}", Sha256::digest(api::json::canonical(object)))[..24].to_owned(),
     })
 }
 

@@ -58,7 +58,7 @@ fn scaler_to_v1(object: &mut Value) {
         set(object, &["spec", "targetCPUUtilizationPercentage"], target.clone());
     }
     if !rest.is_empty() {
-        set(object, &["metadata", "annotations", METRICS], json!(rest).to_string());
+        set(object, &["metadata", "annotations", METRICS], api::json::canonical(&json!(rest)));
     }
     if let Some(behavior) = take(object, &["spec", "behavior"]) {
         set(object, &["metadata", "annotations", BEHAVIOR], behavior.to_string());

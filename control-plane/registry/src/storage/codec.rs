@@ -11,7 +11,10 @@
 
 use std::sync::Arc;
 
-use api::Status;
+use api::{
+    Status,
+    json::{Canonical, sorted},
+};
 use bytes::Bytes;
 use serde::ser::{Serialize, SerializeMap, Serializer};
 use serde_json::{Map, Value, value::RawValue};
@@ -53,15 +56,15 @@ impl Serialize for Metadata<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut map = serializer.serialize_map(None)?;
         let is_kept = |key: &str| key != RESOURCE_VERSION && (self.1.is_none() || key != MANAGED_FIELDS);
-        let mut entries = self.0.iter().filter(|(key, _)| is_kept(key)).peekable();
+        let mut entries = sorted(self.0).filter(|(key, _)| is_kept(key)).peekable();
         while let Some((key, value)) = entries.next_if(|(key, _)| key.as_str() < MANAGED_FIELDS) {
-            map.serialize_entry(key, value)?;
+            map.serialize_entry(key, &Canonical(value))?;
         }
         if let Some(text) = self.1 {
             map.serialize_entry(MANAGED_FIELDS, text)?;
         }
         for (key, value) in entries {
-            map.serialize_entry(key, value)?;
+            map.serialize_entry(key, &Canonical(value))?;
         }
         map.end()
     }
@@ -92,7 +95,7 @@ pub(crate) fn encode_with(object: &Value, managed_fields: Option<&RawValue>) -> 
         serde_json::to_writer(&mut out, &Metadata(metadata, managed_fields)).map_err(Status::internal)?;
     }
     for (key, value) in
-        fields.iter().filter(|(key, _)| !matches!(key.as_str(), "apiVersion" | "kind" | "metadata"))
+        sorted(fields).filter(|(key, _)| !matches!(key.as_str(), "apiVersion" | "kind" | "metadata"))
     {
         entry(&mut out, key, value)?;
     }
@@ -123,7 +126,7 @@ fn entry(out: &mut Vec<u8>, key: &str, value: &Value) -> Result<(), Status> {
     separator(out);
     serde_json::to_writer(&mut *out, key).map_err(Status::internal)?;
     out.push(b':');
-    serde_json::to_writer(&mut *out, value).map_err(Status::internal)
+    serde_json::to_writer(&mut *out, &Canonical(value)).map_err(Status::internal)
 }
 
 /// The wire form of a stored value: the text with its resource version.
@@ -215,7 +218,7 @@ pub(crate) fn says_version(json: &[u8], api_version: &str) -> bool {
 
 /// The wire form of a tree that was never stored: a dry run's, or another version's.
 pub(crate) fn unstored(object: &Value) -> Result<Bytes, Status> {
-    serde_json::to_vec(object).map(Bytes::from).map_err(Status::internal)
+    serde_json::to_vec(&Canonical(object)).map(Bytes::from).map_err(Status::internal)
 }
 
 #[cfg(test)]

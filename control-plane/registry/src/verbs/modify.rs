@@ -161,7 +161,7 @@ impl<F: FnMut(&Value) -> Result<Proposal, Status> + Send> attempts::Write for Ch
 /// Whether a writer sends other `managedFields` than are stored. If it sends back what it has read, they are taken out.
 fn rewrites_managed_fields(new: &mut Value, stored: &ManagedFields) -> bool {
     let Some(sent) = new.at("/metadata/managedFields") else { return false };
-    let is_same = serde_json::to_string(sent).ok().as_deref() == stored.as_ref().map(|text| text.get());
+    let is_same = stored.as_ref().is_some_and(|text| text.get() == api::json::canonical(sent));
     if is_same {
         take(new, &["metadata", "managedFields"]);
     }

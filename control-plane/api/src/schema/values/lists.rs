@@ -40,7 +40,7 @@ impl<'a> Before<'a> {
 
 /// What makes an item the same one.
 fn identity(kind: &ListKind, item: &Value) -> String {
-    shown_identity(kind, item).to_string()
+    crate::json::canonical(&shown_identity(kind, item))
 }
 
 fn shown_identity(kind: &ListKind, item: &Value) -> Value {
@@ -80,7 +80,7 @@ pub(super) fn duplicates(node: &Node, value: &Value, path: &Path<'_>, causes: &m
 fn repeated(items: impl Iterator<Item = Value>, path: &Path<'_>, causes: &mut Vec<Cause>) {
     let (mut seen, mut named) = (BTreeSet::new(), BTreeSet::new());
     for (at, item) in items.enumerate() {
-        let text = item.to_string();
+        let text = crate::json::canonical(&item);
         if !seen.insert(text.clone()) && named.insert(text) {
             causes.push(Cause::duplicate(path.index(at).to_string(), &item));
         }

@@ -70,7 +70,7 @@ pub(super) fn unique_by(pointer: &str, path: &str, list: &Value, causes: &mut Ve
     let mut seen = BTreeSet::new();
     for (at, item) in items(Some(list)).enumerate() {
         let value = item.at(pointer).unwrap_or(&Value::Null);
-        if !seen.insert(value.to_string()) {
+        if !seen.insert(api::json::canonical(value)) {
             causes.push(Cause::duplicate(format!("{path}[{at}]{}", pointer.replace('/', ".")), value));
         }
     }

@@ -1,0 +1,62 @@
+//! JSON that does not depend on the features of `serde_json`.
+//!
+//! Any crate in a binary can enable `preserve_order`, which keeps keys in insertion order, or `arbitrary_precision`, which
+//! keeps numbers as text. JSON that is stored, hashed or compared as text must be the same with and without them.
+
+use std::sync::LazyLock;
+
+use serde::{
+    Serialize, Serializer,
+    de::{Error as _, MapAccess},
+};
+use serde_json::{Map, Number, Value};
+
+/// With `arbitrary_precision`, a visitor receives a floating-point number as a map with this key and the number's text.
+pub(crate) const NUMBER_KEY: &str = "$serde_json::private::Number";
+
+/// Serializes a value with sorted keys and 64-bit numbers, in any format.
+#[derive(Clone, Copy, Debug)]
+pub struct Canonical<'a>(pub &'a Value);
+
+impl Serialize for Canonical<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match self.0 {
+            Value::Object(map) => {
+                serializer.collect_map(sorted(map).map(|(key, value)| (key, Canonical(value))))
+            }
+            Value::Array(items) => serializer.collect_seq(items.iter().map(Canonical)),
+            Value::Number(number) => match (number.as_i64(), number.as_u64(), number.as_f64()) {
+                (Some(signed), _, _) => serializer.serialize_i64(signed),
+                (_, Some(unsigned), _) => serializer.serialize_u64(unsigned),
+                (_, _, Some(float)) => serializer.serialize_f64(float),
+                _ => number.serialize(serializer),
+            },
+            Value::Null | Value::Bool(_) | Value::String(_) => self.0.serialize(serializer),
+        }
+    }
+}
+
+/// Returns the compact JSON text of [`Canonical`].
+pub fn canonical(value: &Value) -> String {
+    serde_json::to_string(&Canonical(value)).expect("the keys of a value are strings")
+}
+
+/// Iterates over a map in key order. Allocates only if the map is not sorted.
+pub fn sorted(map: &Map<String, Value>) -> impl Iterator<Item = (&String, &Value)> {
+    let mut entries = map.iter();
+    let mut reordered: Vec<(&String, &Value)> = Vec::new();
+    if !map.keys().is_sorted() {
+        reordered.extend(entries.by_ref());
+        reordered.sort_unstable_by_key(|entry| entry.0);
+    }
+    entries.chain(reordered)
+}
+
+/// Reads the number that `map` represents, if its first `key` marks it as a number.
+pub(crate) fn number_in<'de, A: MapAccess<'de>>(key: &str, map: &mut A) -> Result<Option<f64>, A::Error> {
+    static HAS_ARBITRARY_PRECISION: LazyLock<bool> = LazyLock::new(|| "1e999".parse::<Number>().is_ok());
+    if key != NUMBER_KEY || !*HAS_ARBITRARY_PRECISION {
+        return Ok(None);
+    }
+    map.next_value::<String>()?.parse::<f64>().map(Some).map_err(A::Error::custom)
+}
