@@ -100,7 +100,6 @@ impl Agent {
     /// Starts the node. Pods that run already, of an earlier agent, are taken over as they are (invariant N1).
     #[boxed]
     pub async fn start(options: Options) -> Result<Self, Error> {
-        crate::install_crypto();
         let options = options.settled()?;
         crate::data_format::claim_for_node(&options.data_dir)?;
         let lock = upkeep::lock(&options.operations())?;

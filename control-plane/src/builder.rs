@@ -212,7 +212,6 @@ impl Builder {
                 format!("a cluster in one process has 1 to {CLUSTER_SERVERS_MAX} servers, all `in_memory()`");
             return Err(Error::Options(why));
         }
-        crate::install_crypto();
         let keys = self.pki(&self.options, true, &Start::Found)?;
         let (mut listeners, mut peers) = (Vec::new(), Vec::new());
         for number in 1..=servers {
@@ -233,7 +232,6 @@ impl Builder {
 
     #[boxed]
     async fn spawn_with(mut self, peer_listener: Option<TcpListener>) -> Result<ControlPlane, Error> {
-        crate::install_crypto();
         let in_memory = matches!(self.storage, Some(Storage::Memory));
         let options = self.settled_options()?;
         if !in_memory {

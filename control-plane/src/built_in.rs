@@ -98,7 +98,6 @@ mod tests {
 
     #[test]
     fn a_disabled_component_loses_its_controllers() {
-        crate::install_crypto();
         let pki = Pki::create().unwrap();
         let count = |names: &[&str]| {
             let disable = names.iter().map(|name| name.parse().unwrap()).collect();
@@ -112,7 +111,6 @@ mod tests {
 
     #[test]
     fn controllers_are_selected_as_upstream_selects_them() {
-        crate::install_crypto();
         let pki = Pki::create().unwrap();
         let names = |list: &str| {
             let enabled_controllers = list.split(',').map(str::to_owned).collect();

@@ -139,7 +139,7 @@ pub use kube;
 pub use monitoring;
 #[cfg(feature = "multicluster")]
 pub use multicluster;
-pub use operations::{self, Peer, PodEncryption, files::FileError, install_crypto, presence::Connect};
+pub use operations::{self, Peer, PodEncryption, files::FileError, presence::Connect};
 pub use registry::{
     Apis, Caller, Encoded, Resource,
     admission::{self, AdmissionPlugin},

@@ -70,7 +70,6 @@ impl Default for Shared {
 
 impl Options {
     fn connect(&self) -> Result<Remote, Error> {
-        crate::install_crypto();
         let tls = ClientTls { ca: read(&self.ca)?, cert: read(&self.certificate)?, key: read(&self.key)? };
         if self.name.is_empty() || self.servers.is_empty() {
             return Err(Error::options("name and servers must be set"));

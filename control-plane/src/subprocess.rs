@@ -64,7 +64,6 @@ fn run_cluster_dns(arguments: impl Iterator<Item = std::ffi::OsString>, start_lo
 }
 
 fn run_on(mut runtime: Builder, serving: impl Future<Output = io::Result<()>>) -> io::Result<()> {
-    crate::install_crypto();
     let served = store::run_to_end(runtime.enable_all().build()?, serving);
     stderr::flush();
     served

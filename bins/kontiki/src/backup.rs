@@ -87,7 +87,6 @@ pub struct KeyFlag {
 
 impl Backup {
     pub fn run(self) -> anyhow::Result<()> {
-        kontiki::install_crypto();
         let data_dir = || -> anyhow::Result<PathBuf> {
             host::local::server_dirs(&self.server.find()?.0)?
                 .into_iter()

@@ -40,7 +40,6 @@ pub struct Restore {
 
 impl Restore {
     pub fn run(self) -> anyhow::Result<()> {
-        kontiki::install_crypto();
         let Some(source) = &self.source else { return self.recover() };
         install::require_root()?;
         let key = self.key.given_or_typed()?;

@@ -80,7 +80,6 @@ mod tests {
 
     #[tokio::test]
     async fn the_proxy_is_asked_to_connect_unless_the_target_is_an_exception() {
-        _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let proxy =

@@ -185,7 +185,6 @@ mod tests {
     #[test]
     fn the_serving_certificate_has_the_further_names_and_addresses() {
         use rustls::pki_types::{CertificateDer, ServerName, pem::PemObject as _};
-        crate::install_crypto();
         let options = ServerOptions {
             tls_san: vec!["*.example.com".into(), "192.0.2.7".into()],
             ..ServerOptions::in_dir(std::path::Path::new(""))
@@ -201,7 +200,6 @@ mod tests {
 
     #[test]
     fn each_is_renewed_when_a_third_of_its_year_is_left() {
-        crate::install_crypto();
         let dir = tempfile::tempdir().unwrap();
         let options = ServerOptions::in_dir(dir.path());
         let remote = ServerOptions { has_embedded_store: false, ..options.clone() };

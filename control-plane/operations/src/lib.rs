@@ -35,9 +35,3 @@ pub use join::identity;
 
 pub use options::{DEFAULT_SERVER_NAME, NodeOptions, Peer, ServerOptions};
 pub use pod_encryption::PodEncryption;
-
-/// Chooses the process's cryptography. TLS stacks that find no choice, or two, panic at first use; so this is the first
-/// thing every entry point does. Doing it twice is harmless.
-pub fn install_crypto() {
-    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
-}

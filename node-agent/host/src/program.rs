@@ -118,7 +118,6 @@ pub fn block_on_store<T>(future: impl Future<Output = T>) -> Result<T, Error> {
 }
 
 fn run_on<T>(runtime: io::Result<Runtime>, future: impl Future<Output = T>) -> Result<T, Error> {
-    kontiki::install_crypto();
     let done = store::run_to_end(runtime.map_err(Error::Runtime)?, future);
     stderr::flush();
     Ok(done)

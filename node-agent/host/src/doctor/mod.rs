@@ -144,7 +144,6 @@ pub struct Report {
 
 /// Runs all checks, as root. `flags` are the keys that the configuration may have. Blocks.
 pub fn examine(flags: &Flags) -> Report {
-    kontiki::install_crypto();
     let subject = Arc::new(Subject::load(flags));
     let checks = run(&subject, CHECKS, CHECK_TIMEOUT);
     Report { subject, checks }
@@ -152,7 +151,6 @@ pub fn examine(flags: &Flags) -> Report {
 
 /// Runs the checks on the cluster that `up` started in a directory. Blocks.
 pub fn examine_local(data_dir: &Path) -> Result<Report, crate::local::Error> {
-    kontiki::install_crypto();
     let subject = Arc::new(local::Local::subject(data_dir)?);
     let mut checks = run(&subject, CHECKS, CHECK_TIMEOUT);
     if let Some(local) = &subject.local {

@@ -29,7 +29,6 @@ pub async fn reset_server(
     invitation: &Invitation,
     progress: &(dyn Fn(&str) + Sync),
 ) -> Result<Config, Error> {
-    kontiki::install_crypto();
     let before = Config::installed()?.filter(|_| super::has_systemd()).ok_or(Error::ResetByHand)?;
     if !before.has(Role::Server) {
         return Err(config::Error::OnlyNode.into());

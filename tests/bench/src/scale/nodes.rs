@@ -80,7 +80,6 @@ impl Options {
 
 /// Runs the nodes until the process is killed, or one of them fails.
 pub async fn run(options: Options) -> anyhow::Result<()> {
-    kontiki::install_crypto();
     let (pki, never) = (Pki::load(&options.pki)?, CancellationToken::new());
     let (mut agents, mut shared) = (JoinSet::new(), None);
     for number in options.first..options.first + options.count {

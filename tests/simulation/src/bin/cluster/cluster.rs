@@ -246,7 +246,6 @@ impl Cluster {
 
 /// The keys come from the cryptography's own source of randomness, and differ between runs of a seed. Their sizes must not.
 pub fn make_keys(directory: &Path) -> anyhow::Result<()> {
-    kontiki::install_crypto();
     let ca = kontiki::operations::pki::Pki::open(directory)?.ca().to_owned();
     anyhow::ensure!(ca.len() <= CA_BYTES, "the certificate has {} bytes", ca.len());
     Ok(std::fs::write(directory.join("ca.crt"), format!("{ca:CA_BYTES$}"))?)
