@@ -303,6 +303,7 @@ fn registry_options(plan: &Plan) -> Result<registry::Options, Error> {
     let options = &plan.options;
     Ok(registry::Options {
         history: options.history()?,
+        compile_inline: plan.host.is_some(),
         apis: options.apis,
         admission: plan.admission.clone(),
         service_cidrs: options.service_cidr.iter().collect(),

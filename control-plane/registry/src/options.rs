@@ -127,6 +127,9 @@ pub struct Options {
     /// Whether and for how long the past is kept.
     #[serde(skip)]
     pub history: crate::past::Options,
+    /// Whether CRD schemas are compiled without a blocking thread, as a simulation requires; default false.
+    #[serde(skip)]
+    pub compile_inline: bool,
 }
 
 impl Default for Options {
@@ -150,6 +153,7 @@ impl Default for Options {
             apis: Apis::default(),
             version: VersionSource::default(),
             history: crate::past::Options::default(),
+            compile_inline: false,
         }
     }
 }

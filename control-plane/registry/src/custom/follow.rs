@@ -151,6 +151,7 @@ impl Follower {
         let rows = match before {
             Some(known) if known.made_from == made_from => known.rows,
             _ if !is_served => Vec::new(),
+            _ if self.core.options.compile_inline => rows(&settled, revision),
             // Large schemas take a while.
             _ => tokio::task::spawn_blocking(move || rows(&settled, revision)).await.unwrap_or_default(),
         };
