@@ -4,8 +4,10 @@ use std::{
     net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener},
     path::PathBuf,
     sync::Arc,
+    time::Duration,
 };
 
+use apiserver::{Authenticator, Pem};
 use async_recursion::async_recursion as boxed;
 use client::Plugin;
 use operations::{
@@ -24,6 +26,8 @@ use crate::{
     ControlPlane, Error, Host, Options, Peer, built_in,
     limits::CLUSTER_SERVERS_MAX,
     start::{self, Plan},
+    startup::{Deadline, Progress, Startup, Timeout},
+    tasks::Tasks,
 };
 
 /// Describes a server. Choose [`in_memory`](Self::in_memory) or a [`data_dir`](Self::data_dir); all else is optional. Mistakes are
@@ -58,6 +62,9 @@ pub struct Builder {
     backups: Option<backup::Options>,
     keys: Option<Pki>,
     host: Option<Host>,
+    start_timeout: Timeout,
+    serving_certificate: Option<(Pem, Pem)>,
+    authenticator: Option<Arc<dyn Authenticator>>,
     crds: Vec<Result<Value, Arc<serde_json::Error>>>,
     plugins: Vec<Arc<dyn Plugin>>,
     admission: Vec<Arc<dyn AdmissionPlugin>>,
@@ -183,16 +190,37 @@ impl Builder {
         Self { host: Some(host), ..self }
     }
 
+    /// Serves this certificate chain to clients that request one of its DNS names. IP addresses and the cluster's own names, including
+    /// [`Options::tls_san`], keep the certificate from the cluster CA. Renew it with [`apiserver::Handle::set_serving_certificate`].
+    pub fn serving_certificate(self, certificate: Pem, key: Pem) -> Self {
+        Self { serving_certificate: Some((certificate, key)), ..self }
+    }
+
+    /// Accepts the application's bearer tokens in addition to the cluster's credentials.
+    pub fn authenticator(self, authenticator: impl Authenticator) -> Self {
+        Self { authenticator: Some(Arc::new(authenticator)), ..self }
+    }
+
+    /// Limits [`start`](Self::start) and [`start_cluster`](Self::start_cluster), which then fail with [`Error::StartTimeout`]. The default
+    /// is five minutes. `None` waits indefinitely, as [`spawn`](Self::spawn) always does.
+    pub fn start_timeout(self, timeout: impl Into<Option<Duration>>) -> Self {
+        Self { start_timeout: Timeout(timeout.into()), ..self }
+    }
+
     /// Starts the server and waits until it is [ready](ControlPlane::ready).
+    ///
+    /// A failed start stops the server before it returns. Cancelling the future has the same effect as dropping the server.
     #[boxed]
     pub async fn start(self) -> Result<ControlPlane, Error> {
-        when_ready(self.spawn().await?).await
+        let deadline = self.start_timeout.begin();
+        let server = self.spawn_within(None, deadline).await?;
+        Ok(when_ready(vec![server], deadline).await?.remove(0))
     }
 
     /// Starts the server and returns as soon as it listens. It answers once a majority of its cluster runs.
     #[boxed]
     pub async fn spawn(self) -> Result<ControlPlane, Error> {
-        self.spawn_with(None).await
+        self.spawn_within(None, Timeout(None).begin()).await
     }
 
     /// Starts a cluster of so many servers [in memory](Self::in_memory), and waits until all are ready. They are named `server-1`,
@@ -219,19 +247,43 @@ impl Builder {
             peers.push(Peer { name: format!("server-{number}"), url: format!("https://{address}") });
             listeners.push((address, listener));
         }
-        let mut spawned = Vec::new();
+        let (mut spawned, deadline) = (Vec::new(), self.start_timeout.begin());
         for (peer, (address, listener)) in peers.iter().zip(listeners) {
             let mut server = self.clone().name(&peer.name).keys(keys.clone());
             server.options.peers.clone_from(&peers);
             server.options.listen_peer = Some(address);
-            spawned.push(server.spawn_with(Some(listener)).await?);
+            match server.spawn_within(Some(listener), deadline).await {
+                Ok(server) => spawned.push(server),
+                Err(error) => return Err(abandon(spawned, error).await),
+            }
         }
-        // All at once: a server that fails may be the one that the others wait for.
-        futures::future::try_join_all(spawned.into_iter().map(when_ready)).await
+        when_ready(spawned, deadline).await
     }
 
     #[boxed]
-    async fn spawn_with(mut self, peer_listener: Option<TcpListener>) -> Result<ControlPlane, Error> {
+    async fn spawn_within(
+        self,
+        peer_listener: Option<TcpListener>,
+        deadline: Deadline,
+    ) -> Result<ControlPlane, Error> {
+        let progress = Progress::default();
+        let mut startup = Startup { tasks: Tasks::new(), progress: progress.clone() };
+        let spawning = progress.log_during(self.spawn_with(peer_listener, &mut startup));
+        let spawned = deadline.enforce(&progress, Box::pin(spawning)).await;
+        if spawned.is_err()
+            && let Err(error) = startup.tasks.shut_down().await
+        {
+            tracing::warn!(?error, "the server did not stop cleanly after a failed start");
+        }
+        spawned
+    }
+
+    #[boxed]
+    async fn spawn_with(
+        mut self,
+        peer_listener: Option<TcpListener>,
+        startup: &mut Startup,
+    ) -> Result<ControlPlane, Error> {
         let in_memory = matches!(self.storage, Some(Storage::Memory));
         let options = self.settled_options()?;
         if !in_memory {
@@ -253,8 +305,8 @@ impl Builder {
         let mut built_in =
             built_in::plugins(&options, &pki, rotating_ca, std::mem::take(&mut self.scheduler_plugins))?;
         built_in.retain(|ours| self.plugins.iter().all(|theirs| theirs.name() != ours.name()));
-        let Self { plugins, host, backups, .. } = self.plugins(built_in);
-        start::start(Plan {
+        let Self { plugins, host, backups, serving_certificate, authenticator, .. } = self.plugins(built_in);
+        let plan = Plan {
             options,
             in_memory,
             start,
@@ -266,8 +318,10 @@ impl Builder {
             plugins,
             admission,
             backups,
-        })
-        .await
+            serving_certificate,
+            authenticator,
+        };
+        start::start(plan, startup).await
     }
 
     /// The options with what the other methods have said.
@@ -362,10 +416,27 @@ impl Builder {
     }
 }
 
-/// The server once it is ready, or why it had to stop before.
-async fn when_ready(server: ControlPlane) -> Result<ControlPlane, Error> {
-    let Err(ended) = server.ready().await else { return Ok(server) };
-    Err(server.run(CancellationToken::new()).await.err().unwrap_or(ended))
+/// Waits for all servers concurrently, because the others may be waiting for one that has failed.
+async fn when_ready(servers: Vec<ControlPlane>, deadline: Deadline) -> Result<Vec<ControlPlane>, Error> {
+    let waits: Vec<_> =
+        servers.iter().map(|server| deadline.enforce(&server.progress, server.ready())).collect();
+    let ready = futures::future::try_join_all(waits).await;
+    match ready {
+        Ok(_) => Ok(servers),
+        Err(error) => Err(abandon(servers, error).await),
+    }
+}
+
+/// Stops the servers of a failed start. Returns the error of a server that stopped by itself, or else `error`.
+async fn abandon(servers: Vec<ControlPlane>, mut error: Error) -> Error {
+    for server in servers {
+        if server.tasks.has_ended.is_cancelled() {
+            error = server.run(CancellationToken::new()).await.err().unwrap_or(error);
+        } else if let Err(error) = server.stop().await {
+            tracing::warn!(?error, "the server did not stop cleanly after a failed start");
+        }
+    }
+    error
 }
 
 fn listen_on_loopback() -> Result<(SocketAddr, TcpListener), store::Error> {

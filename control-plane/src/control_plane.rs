@@ -12,7 +12,7 @@ use registry::Caller;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 
-use crate::{Builder, Error, limits::START_RETRY, tasks::Tasks};
+use crate::{Builder, Error, limits::START_RETRY, startup::Progress, tasks::Tasks};
 
 /// A running server, started by a [`Builder`].
 ///
@@ -28,6 +28,7 @@ pub struct ControlPlane {
     pub(crate) api: apiserver::Handle,
     /// Cancelled when the default objects exist and the builder's CRDs are established.
     pub(crate) is_bootstrapped: CancellationToken,
+    pub(crate) progress: Progress,
     pub(crate) tasks: Tasks,
 }
 
@@ -41,11 +42,14 @@ impl ControlPlane {
     /// servers, however long they need. Fails if the server has to stop; [`run`](Self::run) then says why.
     #[boxed]
     pub async fn ready(&self) -> Result<(), Error> {
-        let ready = async {
-            self.is_bootstrapped.cancelled().await;
+        let serving = async {
             while self.api.ready().await.is_err() {
                 tokio::time::sleep(START_RETRY).await;
             }
+        };
+        let ready = async {
+            self.is_bootstrapped.cancelled().await;
+            self.progress.log_during(Box::pin(serving)).await;
         };
         self.tasks.has_ended.run_until_cancelled(ready).await.ok_or(Error::Ended("the server"))
     }
@@ -92,7 +96,7 @@ impl ControlPlane {
         self.store.clone()
     }
 
-    /// The API server, which also serves connections that the caller has accepted.
+    /// The API server, which can be [mounted](apiserver::Handle::service) in the application's own HTTP server.
     pub fn api(&self) -> apiserver::Handle {
         self.api.clone()
     }
@@ -113,12 +117,13 @@ impl ControlPlane {
         self.tasks.run(shutdown).await
     }
 
-    /// Stops in order.
+    /// Stops gracefully, and releases the ports and the data directory. Watches end, and remaining clients and handles return errors.
+    ///
+    /// Open requests that still need the embedded store fail, and others get 10 seconds to finish. Parts that still run after 30
+    /// seconds are aborted and named in [`Error::StopTimeout`].
     #[boxed]
     pub async fn stop(self) -> Result<(), Error> {
-        let now = CancellationToken::new();
-        now.cancel();
-        self.run(now).await
+        self.tasks.shut_down().await
     }
 }
 

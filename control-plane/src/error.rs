@@ -84,6 +84,20 @@ pub enum Error {
     /// The threads of the scheduler or the controllers.
     #[error("cannot start threads")]
     Threads(#[source] std::io::Error),
+    /// The server was not ready within its [start timeout](crate::Builder::start_timeout), and was stopped.
+    #[error("the server did not start within {timeout:?}: it was waiting for {stage}")]
+    StartTimeout {
+        /// What the server was waiting for.
+        stage: crate::StartStage,
+        /// The timeout that expired.
+        timeout: std::time::Duration,
+    },
+    /// Parts of the server did not stop in time, and were aborted.
+    #[error("timed out waiting for {} to stop", tasks.join(", "))]
+    StopTimeout {
+        /// The names of those parts.
+        tasks: Vec<&'static str>,
+    },
     /// A part of the server ended although nobody asked it to.
     #[error("{0} ended unexpectedly")]
     Ended(&'static str),

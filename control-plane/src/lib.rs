@@ -69,6 +69,8 @@ pub mod data_format;
 mod dns_process;
 mod error;
 mod host;
+#[cfg(test)]
+mod hosting_tests;
 mod http_proxy;
 #[cfg(feature = "node")]
 mod image_import;
@@ -99,6 +101,7 @@ mod scheduling;
 #[cfg(any(feature = "history", feature = "monitoring", feature = "console"))]
 mod services;
 mod start;
+mod startup;
 mod storage;
 #[cfg(feature = "node")]
 mod subprocess;
@@ -123,10 +126,11 @@ pub use host::Host;
 #[cfg(feature = "kube")]
 pub use kube_client::{KubeContext, NotInProcess};
 pub use options::Options;
+pub use startup::StartStage;
 
 // What the signatures above name, so that this crate is the only dependency.
 pub use api::{self, Cidrs, Status};
-pub use apiserver;
+pub use apiserver::{self, ApiService, Authenticator, Pem};
 pub use async_trait::async_trait;
 pub use client::{self, Client, Context, Identity, Leadership, Plugin, PluginError, Rights, Supervisor};
 #[cfg(feature = "console")]

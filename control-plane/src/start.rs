@@ -31,7 +31,9 @@ use crate::{
     crds, host,
     limits::START_RETRY,
     plugins::{self, Hosting},
-    ranges, storage,
+    ranges,
+    startup::{Progress, StartStage, Startup},
+    storage,
     tasks::Tasks,
 };
 
@@ -50,11 +52,14 @@ pub(crate) struct Plan {
     pub(crate) plugins: Vec<Arc<dyn Plugin>>,
     pub(crate) admission: registry::admission::Registry,
     pub(crate) backups: Option<backup::Options>,
+    pub(crate) serving_certificate: Option<(Pem, Pem)>,
+    pub(crate) authenticator: Option<Arc<dyn apiserver::Authenticator>>,
 }
 
 #[boxed]
-pub(crate) async fn start(mut plan: Plan) -> Result<ControlPlane, Error> {
-    let mut tasks = Tasks::new();
+pub(crate) async fn start(mut plan: Plan, startup: &mut Startup) -> Result<ControlPlane, Error> {
+    let (tasks, progress) = (&mut startup.tasks, startup.progress.clone());
+    progress.enter(StartStage::Store);
     let (stop, this) = (tasks.stop.clone(), plan.options.operations());
     let (mut etcd_api, mut peer_routes) = (None, None);
     // An etcd elsewhere has no level, and so no emulated version.
@@ -88,6 +93,7 @@ pub(crate) async fn start(mut plan: Plan) -> Result<ControlPlane, Error> {
             backups = Some(service);
         }
     }
+    progress.enter(StartStage::Quorum);
     let registry = Registry::start_encrypted(
         kv.clone(),
         registry::Options { version, ..registry_options(&plan)? },
@@ -118,6 +124,12 @@ pub(crate) async fn start(mut plan: Plan) -> Result<ControlPlane, Error> {
         None => apiserver::Server::bind(api_options, registry.clone()).await?,
     };
     let (address, api) = (server.local_addr(), server.handle());
+    if let Some((certificate, key)) = &plan.serving_certificate {
+        api.set_serving_certificate(certificate, key)?;
+    }
+    if let Some(authenticator) = plan.authenticator {
+        server.set_authenticator(authenticator);
+    }
     if let Some(backups) = backups.clone() {
         api.add_report(backups);
     }
@@ -166,7 +178,7 @@ pub(crate) async fn start(mut plan: Plan) -> Result<ControlPlane, Error> {
         #[cfg(feature = "console")]
         kv,
         #[cfg(any(feature = "monitoring", feature = "console"))]
-        tasks: &mut tasks,
+        tasks: &mut *tasks,
         #[cfg(any(feature = "monitoring", feature = "console"))]
         in_memory,
         #[cfg(any(feature = "monitoring", feature = "console"))]
@@ -221,13 +233,17 @@ pub(crate) async fn start(mut plan: Plan) -> Result<ControlPlane, Error> {
         (!options.disable.contains(&Component::Dns)).then(|| ranges::dns_address(options.service_cidr));
     let (own_api, done) = (api.clone(), is_bootstrapped.clone());
     let data_dir = on_disk.map(|_| options.data_dir.clone());
+    let logging = log_progress(progress.clone(), is_bootstrapped.clone(), stop.clone());
+    tasks.spawn("the startup log", logging.map(Ok).boxed());
     let bootstrapping = async move {
         let version = registry.catalog().version();
-        let Some(created) = stop.run_until_cancelled(bootstrap(&registry, dns_address, &own_api, crds)).await
+        let Some(created) =
+            stop.run_until_cancelled(bootstrap(&registry, dns_address, &progress, &own_api, crds)).await
         else {
             return Ok(());
         };
         created?;
+        progress.enter(StartStage::Api);
         if let Some(recorder) = &mut recorder {
             recorder.update().await?;
         }
@@ -255,14 +271,21 @@ pub(crate) async fn start(mut plan: Plan) -> Result<ControlPlane, Error> {
         backups,
         api,
         is_bootstrapped,
-        tasks,
+        progress: startup.progress.clone(),
+        tasks: std::mem::replace(tasks, Tasks::new()),
     })
+}
+
+async fn log_progress(progress: Progress, is_bootstrapped: CancellationToken, stop: CancellationToken) {
+    stop.run_until_cancelled(progress.log_during(is_bootstrapped.cancelled().boxed())).await;
+    stop.cancelled().await;
 }
 
 /// Creates the default objects, and then installs the CRDs.
 async fn bootstrap(
     registry: &Registry,
     dns_address: Option<IpAddr>,
+    progress: &Progress,
     api: &apiserver::Handle,
     crds: Vec<Value>,
 ) -> Result<(), Error> {
@@ -283,6 +306,7 @@ async fn bootstrap(
         }
         tokio::time::sleep(START_RETRY).await;
     }
+    progress.enter(StartStage::Crds);
     if crds.is_empty() {
         return Ok(());
     }

@@ -12,7 +12,7 @@ use tokio::{sync::mpsc, time::timeout};
 
 use crate::{Context, ControlPlane, Error, Plugin, PluginError, Rights, async_trait};
 
-const PATIENCE: Duration = Duration::from_secs(90);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(90);
 
 /// Polls a condition, and fails the test if it does not hold in time.
 pub(crate) async fn until(condition: impl AsyncFn() -> bool) {
@@ -22,17 +22,6 @@ pub(crate) async fn until(condition: impl AsyncFn() -> bool) {
         }
     };
     timeout(PATIENCE, waiting).await.unwrap();
-}
-
-/// Starts a server on the directory of one that has just stopped. The database stays open until its last task has ended.
-#[cfg(feature = "rocksdb")]
-async fn restart(builder: crate::Builder) -> Result<ControlPlane, Error> {
-    loop {
-        match builder.clone().start().await {
-            Err(Error::Store(_)) => tokio::time::sleep(Duration::from_millis(20)).await,
-            started => return started,
-        }
-    }
 }
 
 fn crd() -> Value {
@@ -101,7 +90,7 @@ async fn a_restart_keeps_the_objects_of_a_crd() {
     let server = builder.clone().create_cluster().start().await.unwrap();
     create_backup(&server, "first").await;
     server.stop().await.unwrap();
-    let server = timeout(PATIENCE, Box::pin(restart(builder))).await.unwrap().unwrap();
+    let server = timeout(PATIENCE, builder.start()).await.unwrap().unwrap();
     server.objects().get(&backup("first")).await.unwrap();
 }
 
@@ -114,7 +103,7 @@ async fn a_generic_control_plane_refuses_the_data_of_a_kubernetes_cluster() {
     let node = serde_json::from_value(json!({"metadata": {"name": "n"}})).unwrap();
     server.client().create::<k8s_openapi::api::core::v1::Node>(&node).await.unwrap();
     server.stop().await.unwrap();
-    let refused = timeout(PATIENCE, Box::pin(restart(builder.generic()))).await.unwrap().err();
+    let refused = timeout(PATIENCE, builder.generic().start()).await.unwrap().err();
     assert!(matches!(refused, Some(Error::NotGeneric)), "{refused:?}");
 }
 

@@ -14,9 +14,9 @@ use bytes::Bytes;
 use fair_share::Budget;
 use futures::{Stream, StreamExt as _, stream::BoxStream};
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
-use hyper::body::Incoming;
 use parking_lot::RwLock;
 use registry::Caller;
+use tonic::body::Body as RequestBody;
 
 use crate::{
     context::Context,
@@ -168,7 +168,7 @@ impl Services {
     pub(crate) async fn serve(
         &self,
         context: &Context,
-        request: http::Request<Incoming>,
+        request: http::Request<RequestBody>,
     ) -> Result<Response, Status> {
         let (name, path) = split(&context.what.path);
         let Registered { service, calls, streams } =

@@ -87,7 +87,7 @@ mod webhook;
 mod websocket;
 
 pub use audit::{Error as AuditError, Options as AuditOptions};
-pub use authn::delegated::Options as DelegatedAuthenticationOptions;
+pub use authn::{custom::Authenticator, delegated::Options as DelegatedAuthenticationOptions};
 pub use discovery::KUBERNETES_VERSION;
 pub use http_proxy::HttpProxy;
 pub use options::{ClientCertificate, Options, Pem, PemError, StaticToken};
@@ -95,4 +95,4 @@ pub use report::Report;
 // The tests of representations encode their bodies with it.
 #[doc(hidden)]
 pub use rest::cbor;
-pub use server::{Error, Handle, Server, Transport, frontend};
+pub use server::{ApiService, Error, Handle, Server, Transport, frontend};

@@ -2,6 +2,9 @@
 
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
+/// The error message for requests to a stopped server.
+pub const STOPPED: &str = "the server has stopped";
+
 /// Shared by everything that must end with the server.
 #[derive(Default)]
 pub struct Lifecycle {

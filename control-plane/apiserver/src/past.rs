@@ -2,8 +2,8 @@
 
 use api::{Reason, Status};
 use http::Request;
-use hyper::body::Incoming;
 use registry::past::{self, Moment};
+use tonic::body::Body as RequestBody;
 
 use crate::{
     authz::Authorizer, connect, context::Context, discovery, reply::Response, request::Attributes, rest,
@@ -15,7 +15,7 @@ pub async fn serve(
     documents: &discovery::Handler,
     authorizer: &Authorizer,
     context: &Context,
-    request: Request<Incoming>,
+    request: Request<RequestBody>,
 ) -> Result<Response, Status> {
     let what = &context.what;
     if is_review(what) {

@@ -8,7 +8,7 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use futures::{SinkExt, Stream, StreamExt};
 use http::{HeaderMap, HeaderValue, Request, StatusCode, header};
-use hyper::{body::Incoming, upgrade::OnUpgrade};
+use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use tokio_tungstenite::{
     WebSocketStream,
@@ -18,6 +18,7 @@ use tokio_tungstenite::{
         protocol::{CloseFrame, Role, WebSocketConfig, frame::coding::CloseCode},
     },
 };
+use tonic::body::Body as RequestBody;
 
 use crate::{
     audit::Conversation,
@@ -73,7 +74,7 @@ pub fn message(bytes: Bytes, is_text: bool) -> Message {
 /// Sends a stream of bytes, begun by an empty message that tells the client that the connection stands.
 pub fn send_bytes<E: Send + 'static>(
     context: &Context,
-    request: Request<Incoming>,
+    request: Request<RequestBody>,
     bytes: impl Stream<Item = Result<Bytes, E>> + Send + 'static,
 ) -> Reply {
     let (protocol, is_binary) = of_stream(&context.headers)?;
@@ -91,7 +92,7 @@ pub fn send_bytes<E: Send + 'static>(
 /// Accepts a WebSocket and sends `messages` until they or the client end.
 pub fn send(
     context: &Context,
-    mut request: Request<Incoming>,
+    mut request: Request<RequestBody>,
     protocol: &str,
     messages: impl Stream<Item = Message> + Send + 'static,
 ) -> Reply {

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, header};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Incoming;
+use tonic::body::Body as RequestBody;
 
 use super::{Aggregator, Backend, Elsewhere};
 use crate::{
@@ -24,7 +25,7 @@ pub async fn serve(
     aggregator: &Aggregator,
     context: &Context,
     to: &Elsewhere,
-    mut request: Request<Incoming>,
+    mut request: Request<RequestBody>,
 ) -> Reply {
     if !to.is_available {
         return Ok(plain(503, "service unavailable"));
@@ -69,7 +70,7 @@ fn plain(code: u16, why: &str) -> Response {
 fn onward(
     context: &Context,
     backend: &Backend,
-    request: &Request<Incoming>,
+    request: &Request<RequestBody>,
 ) -> Result<Request<Body>, String> {
     let path = request.uri().path_and_query().map_or("/", |path| path.as_str());
     let mut onward = self::request(request.method().clone(), backend, path, &context.who)?;

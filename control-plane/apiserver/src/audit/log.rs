@@ -35,6 +35,8 @@ enum Message {
     Line(Bytes),
     /// Answered when everything before is written.
     Flush(oneshot::Sender<()>),
+    /// Like `Flush`, and the file is closed first.
+    Close(oneshot::Sender<()>),
 }
 
 /// What waits for the disk.
@@ -101,9 +103,18 @@ impl Log {
 
     /// Waits until everything is written, or the time is over.
     pub async fn flush(&self) {
+        self.request(Message::Flush).await;
+    }
+
+    /// Closes the file and ends its thread. Later records count as lost.
+    pub async fn close(&self) {
+        self.request(Message::Close).await;
+    }
+
+    async fn request(&self, message: fn(oneshot::Sender<()>) -> Message) {
         let (done, written) = oneshot::channel();
         let flushed = async {
-            let mut message = Message::Flush(done);
+            let mut message = message(done);
             // When the queue is full, there is most to lose.
             while let Err(TrySendError::Full(back)) = self.queue.try_send(message) {
                 message = back;
@@ -121,6 +132,7 @@ struct Batch {
     text: Vec<u8>,
     lines: usize,
     flushes: Vec<oneshot::Sender<()>>,
+    close: Option<oneshot::Sender<()>>,
 }
 
 impl Batch {
@@ -132,6 +144,7 @@ impl Batch {
                 self.lines += 1;
             }
             Message::Flush(done) => self.flushes.push(done),
+            Message::Close(done) => self.close = Some(done),
         }
     }
 }
@@ -155,12 +168,17 @@ impl Writer {
                 // It may be a matter of time, such as a full disk. What came meanwhile waits in the queue.
                 std::thread::sleep(limits::AUDIT_DISK_RETRY);
                 let more = self.messages.try_recv().map(|next| batch.take(next));
-                if more == Err(TryRecvError::Disconnected) {
+                if more == Err(TryRecvError::Disconnected) || batch.close.is_some() {
                     if self.write(&mut batch).is_err() {
                         self.lost.inc_by(batch.lines as u64);
                     }
                     return;
                 }
+            }
+            if let Some(done) = batch.close {
+                drop(self);
+                _ = done.send(());
+                return;
             }
             if self.lost.get() > self.complaint.map_or(0, |(_, lost)| lost) {
                 self.complain("the disk is slower than the requests");
@@ -469,7 +487,7 @@ mod tests {
             std::thread::sleep(limits::AUDIT_ROOM_POLL * 2);
             let lines = messages.iter().map(|message| match message {
                 Message::Line(_) => 1,
-                Message::Flush(done) => done.send(()).map_or(0, |()| 10),
+                Message::Flush(done) | Message::Close(done) => done.send(()).map_or(0, |()| 10),
             });
             lines.sum::<i32>()
         });

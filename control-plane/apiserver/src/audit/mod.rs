@@ -213,6 +213,14 @@ impl Auditor {
         tokio::join!(log, webhook);
     }
 
+    /// Flushes, and closes the log file.
+    pub async fn close(&self) {
+        self.flush().await;
+        if let Some(log) = &self.log {
+            log.close().await;
+        }
+    }
+
     /// Waits, while the disk is behind, before a request that is to be recorded begins.
     pub async fn make_room(&self, sender: &Identity, what: &Attributes) {
         let Some(log) = self.log.as_ref().filter(|log| log.is_behind()) else { return };

@@ -1,10 +1,11 @@
 //! Authentication: turns a connection and its headers into an [`Identity`], or refuses.
 //!
 //! Tried in this order: the identity fixed by the connection (in-memory channels without a token), the headers of a proxy, the client certificate, the
-//! bearer token: a static one, a [`bootstrap_token`], one of another issuer ([`jwt`]), one of a service account, or one that the token webhook
-//! knows. A token that is not valid is refused even when anonymous requests would be allowed.
+//! bearer token: a static one, a [`bootstrap_token`], one of another issuer ([`jwt`]), one of a service account, or one that the [`custom`]
+//! authenticator or the token webhook accepts. A token that is not valid is refused even when anonymous requests would be allowed.
 
 pub mod bootstrap_token;
+pub mod custom;
 pub mod delegated;
 pub mod jwt;
 mod request_header;
@@ -15,7 +16,10 @@ pub mod token_file;
 mod token_webhook;
 pub mod x509;
 
-use std::{collections::HashMap, sync::Arc};
+use std::{
+    collections::HashMap,
+    sync::{Arc, OnceLock},
+};
 
 use api::{Reason, Status, certificates::Certificate};
 use arc_swap::ArcSwap;
@@ -129,6 +133,8 @@ fn digest(token: &str) -> [u8; 32] {
 pub struct Authenticator {
     /// Credentials that no longer count.
     pub revocations: Revocations,
+    /// The embedding application's authenticator.
+    pub custom: OnceLock<Arc<dyn custom::Authenticator>>,
     registry: Registry,
     tokens: StaticTokens,
     issuer: Option<token::Issuer>,
@@ -155,6 +161,7 @@ impl Authenticator {
             others: ArcSwap::default(),
             headers: request_header::Names::default(),
             webhook: None,
+            custom: OnceLock::new(),
         }
     }
 
@@ -222,6 +229,13 @@ impl Authenticator {
         // The pod or the service account may have been made a moment ago, through another server.
         if matches!(known, Err(token::Refusal::Unbound(_))) && self.registry.ready().await.is_ok() {
             known = Box::pin(self.known_token(token, audiences)).await;
+        }
+        if known.is_err()
+            && token.len() <= limits::TOKEN_BYTES_MAX
+            && let Some(custom) = self.custom.get()
+            && let Some(who) = Box::pin(custom::review(&**custom, token)).await?
+        {
+            return Ok((who, self.own_audiences(audiences)?));
         }
         match (known, &self.webhook) {
             (Err(_), Some(webhook)) if token.len() <= limits::TOKEN_BYTES_MAX => {

@@ -16,7 +16,7 @@ pub(crate) mod tunnel;
 
 use api::Status;
 use http::Request;
-use hyper::body::Incoming;
+use tonic::body::Body as RequestBody;
 
 use self::node::NodeClient;
 use crate::{authz::Authorizer, context::Context, reply::Reply, request::Attributes};
@@ -35,7 +35,7 @@ pub async fn dispatch(
     nodes: &NodeClient,
     authorizer: &Authorizer,
     context: &Context,
-    request: Request<Incoming>,
+    request: Request<RequestBody>,
 ) -> Reply {
     let what = &context.what;
     match (what.resource.as_str(), what.subresource.as_str()) {

@@ -5,6 +5,7 @@ use http::{Method, Request};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
 use serde_json::Value;
+use tonic::body::Body as RequestBody;
 
 use super::{
     container,
@@ -37,7 +38,7 @@ fn path(kind: &str, pod: &Value, container: Option<&str>) -> String {
 }
 
 /// `pods/log`, as text or as messages of a WebSocket.
-pub async fn log(nodes: &NodeClient, context: &Context, request: Request<Incoming>) -> Reply {
+pub async fn log(nodes: &NodeClient, context: &Context, request: Request<RequestBody>) -> Reply {
     let pod = read(context).await?;
     let asked = &context.query;
     let container = container::choose(&pod, asked.get("container").unwrap_or_default())?;
@@ -115,7 +116,7 @@ async fn failure(answer: http::Response<Incoming>) -> Status {
 }
 
 /// `pods/exec`, `pods/attach` and `pods/portforward`.
-pub async fn stream(nodes: &NodeClient, context: &Context, request: Request<Incoming>) -> Reply {
+pub async fn stream(nodes: &NodeClient, context: &Context, request: Request<RequestBody>) -> Reply {
     let pod = read(context).await?;
     let subresource = context.what.subresource.as_str();
     let (path, query) = match subresource {

@@ -8,9 +8,9 @@ use api::{
 };
 use http::{HeaderValue, Method, Request, header};
 use http_body_util::BodyExt;
-use hyper::body::Incoming;
 use registry::ListOptions;
 use serde_json::Value;
+use tonic::body::Body as RequestBody;
 
 use super::{
     forwarding, links,
@@ -41,7 +41,7 @@ fn parse(text: &str) -> Result<Named<'_>, Status> {
 }
 
 /// Proxies to a pod.
-pub async fn pod(nodes: &NodeClient, context: &Context, request: Request<Incoming>) -> Reply {
+pub async fn pod(nodes: &NodeClient, context: &Context, request: Request<RequestBody>) -> Reply {
     let named = parse(&context.what.name)?;
     let pod = get(context, "pods", named.name).await?;
     let ip = pod.pointer("/status/podIP").and_then(Value::as_str).unwrap_or_default();
@@ -64,7 +64,7 @@ fn first_container_port(pod: &Value) -> Option<u16> {
 }
 
 /// Proxies to an endpoint of a service that is ready.
-pub async fn service(nodes: &NodeClient, context: &Context, request: Request<Incoming>) -> Reply {
+pub async fn service(nodes: &NodeClient, context: &Context, request: Request<RequestBody>) -> Reply {
     let named = parse(&context.what.name)?;
     let service = get(context, "services", named.name).await?;
     let ports = service.pointer("/spec/ports").and_then(Value::as_array).cloned().unwrap_or_default();
@@ -118,7 +118,7 @@ fn ready_endpoint(namespace: &str, slice: &Value, port_name: &str) -> Option<dia
 }
 
 /// Proxies to a node agent.
-pub async fn node(nodes: &NodeClient, context: &Context, request: Request<Incoming>) -> Reply {
+pub async fn node(nodes: &NodeClient, context: &Context, request: Request<RequestBody>) -> Reply {
     let named = parse(&context.what.name)?;
     let address = node::locate(&context.registry, named.name).await?;
     if !named.port.is_empty() && named.port != address.port.to_string() {
@@ -135,7 +135,7 @@ pub async fn node(nodes: &NodeClient, context: &Context, request: Request<Incomi
 async fn to_pod(
     nodes: &NodeClient,
     context: &Context,
-    request: Request<Incoming>,
+    request: Request<RequestBody>,
     named: &Named<'_>,
     to: dialer::Target,
 ) -> Reply {
@@ -172,7 +172,7 @@ fn is_local(ip: IpAddr) -> bool {
 }
 
 /// Relative links of a page work only if its address ends in a slash: whoever reads the root without one is sent there.
-fn without_slash(context: &Context, request: &Request<Incoming>) -> Option<Response> {
+fn without_slash(context: &Context, request: &Request<RequestBody>) -> Option<Response> {
     let path = &context.what.path;
     let reads = matches!(*request.method(), Method::GET | Method::HEAD);
     if !reads || !context.what.rest.is_empty() || path.ends_with('/') || tunnel::is_upgrade(request.headers())
@@ -193,7 +193,7 @@ async fn get(context: &Context, resource: &str, name: &str) -> Result<Value, Sta
 
 async fn forward(
     context: &Context,
-    request: Request<Incoming>,
+    request: Request<RequestBody>,
     mut sender: http_client::Sender,
     host: &str,
 ) -> Reply {

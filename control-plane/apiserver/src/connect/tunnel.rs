@@ -6,6 +6,7 @@ use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, header};
 use http_body_util::{BodyExt, Empty};
 use hyper::{body::Incoming, upgrade::OnUpgrade};
 use hyper_util::rt::TokioIo;
+use tonic::body::Body as RequestBody;
 
 use super::{forwarding, node};
 use crate::{
@@ -34,7 +35,7 @@ pub fn is_upgrade(headers: &HeaderMap) -> bool {
 /// Passes an upgrade request on to `uri` and, when it is accepted, joins the two connections.
 pub async fn upgrade(
     context: &Context,
-    mut request: Request<Incoming>,
+    mut request: Request<RequestBody>,
     mut sender: http_client::Sender,
     uri: &str,
     host: &str,
@@ -46,7 +47,7 @@ pub async fn upgrade(
 }
 
 /// Puts into the request that goes on what asks for the upgrade. Gives the client's side of the connection, which comes with the answer.
-pub fn ask(request: &mut Request<Incoming>, onward: &mut Request<Body>) -> Result<OnUpgrade, Status> {
+pub fn ask(request: &mut Request<RequestBody>, onward: &mut Request<Body>) -> Result<OnUpgrade, Status> {
     let protocol = request.headers().get(header::UPGRADE).filter(|_| is_upgrade(request.headers()));
     let protocol = protocol.ok_or_else(|| Status::bad_request("Upgrade request required"))?;
     onward.headers_mut().insert(header::UPGRADE, protocol.clone());

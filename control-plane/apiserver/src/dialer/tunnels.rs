@@ -26,7 +26,6 @@ use http::{HeaderValue, Request, header};
 use http_body_util::Empty;
 use http_client::Stream;
 use hyper::{
-    body::Incoming,
     client::conn::http2::{self, SendRequest},
     upgrade::OnUpgrade,
 };
@@ -39,6 +38,7 @@ use tokio::{
     time::{Instant, sleep, timeout_at},
 };
 use tokio_util::sync::CancellationToken;
+use tonic::body::Body as RequestBody;
 
 use super::{Placement, Target};
 use crate::{
@@ -110,7 +110,7 @@ impl Tunnels {
     }
 
     /// Answers an authorized request for [`PATH`]. Only the certificate names the node: a token or impersonation does not.
-    pub fn accept(&self, context: &Context, mut request: Request<Incoming>) -> Result<Response, Status> {
+    pub fn accept(&self, context: &Context, mut request: Request<RequestBody>) -> Result<Response, Status> {
         let certificate = request.extensions_mut().remove::<NodeCertificate>();
         let Some(NodeCertificate { node, not_after }) =
             certificate.filter(|certificate| context.who.node() == Some(certificate.node.as_str()))

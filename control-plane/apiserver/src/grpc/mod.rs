@@ -19,10 +19,10 @@ use api::Status;
 use bytes::Bytes;
 use http::Request;
 use http_body_util::BodyExt;
-use hyper::body::Incoming;
 use prometheus_client::metrics::gauge::Gauge;
 use proto::objects::objects_server::ObjectsServer;
 use registry::{AuditAnnotations, Registry};
+use tonic::body::Body as RequestBody;
 use tower::ServiceExt;
 use tracing::Instrument as _;
 
@@ -80,7 +80,7 @@ pub struct Sent {
 }
 
 /// Whether a call opens a stream of watches.
-pub fn is_watch(request: &Request<Incoming>) -> bool {
+pub fn is_watch(request: &Request<RequestBody>) -> bool {
     request.uri().path().ends_with("/Watch")
 }
 
@@ -89,7 +89,7 @@ pub async fn serve(
     handler: &Arc<Handler>,
     who: Identity,
     sent: Sent,
-    request: Request<Incoming>,
+    request: Request<RequestBody>,
 ) -> Response {
     let call = Call { handler: handler.clone(), who: who.clone(), sent: Arc::new(sent) };
     let bytes_max = match inflight::is_trusted(&who) {

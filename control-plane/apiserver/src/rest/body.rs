@@ -4,10 +4,10 @@ use api::{GroupVersionKind, Reason, Status, protobuf, schema};
 use bytes::Bytes;
 use http::{HeaderMap, header};
 use http_body_util::{BodyExt, LengthLimitError, Limited};
-use hyper::body::Incoming;
 use registry::FieldValidation;
 use serde_json::Value;
 use serde_saphyr::options::DuplicateKeyPolicy;
+use tonic::body::Body as RequestBody;
 
 use super::cbor;
 use crate::limits;
@@ -16,7 +16,7 @@ use crate::limits;
 const SUMMARY_BYTES: usize = 30;
 
 /// Reads a whole body, at most [`limits::BODY_BYTES_MAX`].
-pub async fn read(body: Incoming) -> Result<Bytes, Status> {
+pub async fn read(body: RequestBody) -> Result<Bytes, Status> {
     match Limited::new(body, limits::BODY_BYTES_MAX).collect().await {
         Ok(collected) => {
             let bytes = collected.to_bytes();

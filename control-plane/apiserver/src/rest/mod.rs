@@ -23,9 +23,9 @@ use std::sync::Arc;
 
 use api::Status;
 use http::{Method, Request};
-use hyper::body::Incoming;
 use prometheus_client::metrics::gauge::Gauge;
 use registry::Resource;
+use tonic::body::Body as RequestBody;
 
 use self::frames::Frames;
 use crate::{
@@ -58,7 +58,7 @@ pub struct Handler {
 }
 
 /// Executes a request for a resource.
-pub async fn dispatch(handler: &Handler, context: &Context, request: Request<Incoming>) -> Reply {
+pub async fn dispatch(handler: &Handler, context: &Context, request: Request<RequestBody>) -> Reply {
     let what = &context.what;
     let row = served::find(&context.registry, what).await?;
     if connect::handles(what) {
@@ -83,7 +83,12 @@ const DEPRECATED: [(&str, &str); 2] = [
     ("Endpoints", "v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice"),
 ];
 
-async fn execute(handler: &Handler, context: &Context, row: &Resource, request: Request<Incoming>) -> Reply {
+async fn execute(
+    handler: &Handler,
+    context: &Context,
+    row: &Resource,
+    request: Request<RequestBody>,
+) -> Reply {
     if request.method() == Method::HEAD {
         // As upstream. Whoever may read is told what they would read by GET.
         return Err(Status::method_not_allowed(&row.group_resource(), "head"));

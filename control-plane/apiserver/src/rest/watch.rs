@@ -6,11 +6,11 @@ use api::{GroupVersionKind, Status, protobuf};
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::{FutureExt as _, Stream, StreamExt, future::OptionFuture, stream};
 use http::Request;
-use hyper::body::Incoming;
 use registry::{Event, EventKind, ListOptions, Resource, WatchStream};
 use serde_json::json;
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
+use tonic::body::Body as RequestBody;
 
 use super::{
     Handler, cbor,
@@ -36,7 +36,7 @@ pub async fn watch(
     handler: &Handler,
     context: &Context,
     row: &Resource,
-    request: Request<Incoming>,
+    request: Request<RequestBody>,
 ) -> Reply {
     let wanted = object::wanted(context, row)?;
     if wanted.encoding == Encoding::Yaml {

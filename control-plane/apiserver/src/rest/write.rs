@@ -1,9 +1,9 @@
 //! create, update, patch, delete and deletecollection.
 
 use api::{GroupVersionKind, Status, meta, status::Cause};
-use hyper::body::Incoming;
 use registry::{Deleted, FieldValidation, PatchBody, Resource, WriteOptions, Written};
 use serde_json::Value;
+use tonic::body::Body as RequestBody;
 
 use super::{Handler, body, list, object, options, review};
 use crate::{
@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// Creates an object, posts to a subresource, or answers a review.
-pub async fn create(handler: &Handler, context: &Context, row: &Resource, incoming: Incoming) -> Reply {
+pub async fn create(handler: &Handler, context: &Context, row: &Resource, incoming: RequestBody) -> Reply {
     let wanted = object::wanted(context, row)?;
     let mut options = write_options(context, "CreateOptions")?;
     let decoded = decode(context, row, incoming, &mut options).await?;
@@ -47,7 +47,7 @@ pub async fn create(handler: &Handler, context: &Context, row: &Resource, incomi
 }
 
 /// Replaces an object or a subresource.
-pub async fn update(handler: &Handler, context: &Context, row: &Resource, incoming: Incoming) -> Reply {
+pub async fn update(handler: &Handler, context: &Context, row: &Resource, incoming: RequestBody) -> Reply {
     let wanted = object::wanted(context, row)?;
     let mut options = write_options(context, "UpdateOptions")?;
     let decoded = decode(context, row, incoming, &mut options).await?;
@@ -69,7 +69,7 @@ pub async fn update(handler: &Handler, context: &Context, row: &Resource, incomi
 }
 
 /// Patches an object or a subresource.
-pub async fn patch(handler: &Handler, context: &Context, row: &Resource, incoming: Incoming) -> Reply {
+pub async fn patch(handler: &Handler, context: &Context, row: &Resource, incoming: RequestBody) -> Reply {
     let wanted = object::wanted(context, row)?;
     let options = write_options(context, "PatchOptions")?;
     let media = body::media(&context.headers);
@@ -140,7 +140,7 @@ fn invalid_options(cause: Cause) -> Status {
 }
 
 /// Deletes one object.
-pub async fn delete(context: &Context, row: &Resource, incoming: Incoming) -> Reply {
+pub async fn delete(context: &Context, row: &Resource, incoming: RequestBody) -> Reply {
     let wanted = object::wanted(context, row)?;
     let (delete_options, options) = delete_options(context, incoming).await?;
     // Upstream says "accepted" only to those who wait for dependents, lest it surprise old clients.
@@ -163,7 +163,7 @@ pub async fn delete(context: &Context, row: &Resource, incoming: Incoming) -> Re
 }
 
 /// Deletes everything that matches.
-pub async fn delete_collection(context: &Context, row: &Resource, incoming: Incoming) -> Reply {
+pub async fn delete_collection(context: &Context, row: &Resource, incoming: RequestBody) -> Reply {
     let wanted = object::wanted(context, row)?;
     let (delete_options, options) = delete_options(context, incoming).await?;
     let selection = options::list(&context.query)?;
@@ -173,7 +173,7 @@ pub async fn delete_collection(context: &Context, row: &Resource, incoming: Inco
     list::answer(context, row, wanted, deleted).await
 }
 
-async fn delete_options(context: &Context, incoming: Incoming) -> Result<(Value, WriteOptions), Status> {
+async fn delete_options(context: &Context, incoming: RequestBody) -> Result<(Value, WriteOptions), Status> {
     let mut write = write_options(context, "DeleteOptions")?;
     let bytes = body::read(incoming).await?;
     let body = match bytes.is_empty() {
@@ -200,7 +200,7 @@ async fn delete_options(context: &Context, incoming: Incoming) -> Result<(Value,
 async fn decode(
     context: &Context,
     row: &Resource,
-    incoming: Incoming,
+    incoming: RequestBody,
     options: &mut WriteOptions,
 ) -> Result<body::Decoded, Status> {
     let bytes = body::read(incoming).await?;

@@ -173,7 +173,7 @@ impl Access {
     }
 
     fn chain(&self) -> Result<Arc<HandlerChain>, Status> {
-        self.chain.upgrade().ok_or_else(stopping)
+        self.chain.upgrade().filter(|chain| !chain.lifecycle.closed.is_cancelled()).ok_or_else(stopping)
     }
 }
 

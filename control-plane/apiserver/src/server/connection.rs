@@ -4,7 +4,7 @@ use std::{convert::Infallible, net::SocketAddr, sync::Arc};
 
 use api::certificates::Certificate;
 use futures::FutureExt as _;
-use hyper::{rt::Executor, service::service_fn};
+use hyper::{body::Incoming, rt::Executor, service::service_fn};
 use hyper_util::{
     rt::{TokioIo, TokioTimer},
     server::conn::auto::Builder,
@@ -108,6 +108,7 @@ pub async fn serve_tls(
     let shaken = tokio::select! {
         shaken = tokio::time::timeout(limits::HANDSHAKE_TIMEOUT, handshake) => shaken,
         () = permit.lost() => return,
+        () = chain.lifecycle.closing.cancelled() => return,
     };
     let stream = match shaken {
         Ok(Ok(stream)) => stream,
@@ -175,7 +176,8 @@ pub async fn serve(
     from: Connection,
 ) {
     let from = Arc::new(from);
-    let service = service_fn(|request| {
+    let service = service_fn(|request: http::Request<Incoming>| {
+        let request = request.map(tonic::body::Body::new);
         let (chain, from) = (chain.clone(), from.clone());
         // Boxed, or the task of a watch would keep the room of this future for as long as the watch lasts.
         Box::pin(async move { Ok::<_, Infallible>(chain.handle(&from, request).await) })

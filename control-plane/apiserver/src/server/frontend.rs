@@ -119,7 +119,7 @@ impl Frontend {
             Err(status) => return reply::status(&status),
         };
         (from.remote, from.is_browser) = (Some(remote), true);
-        self.0.chain.handle(&from, request).await
+        self.0.chain.handle(&from, request.map(tonic::body::Body::new)).await
     }
 
     /// The connection and the headers with which the credential was first shown.

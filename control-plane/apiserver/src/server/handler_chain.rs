@@ -17,9 +17,9 @@ use std::{
 use api::Status;
 use futures::FutureExt;
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Version, header};
-use hyper::body::Incoming;
 use registry::Registry;
 use tokio::sync::watch;
+use tonic::body::Body as RequestBody;
 use tracing::Instrument as _;
 
 use super::{Error, connection::Connection, frontend};
@@ -40,7 +40,7 @@ use crate::{
     flow_control::{Classification, FlowControl},
     grpc,
     inflight::Inflight,
-    lifecycle::Lifecycle,
+    lifecycle::{Lifecycle, STOPPED},
     metrics::Metrics,
     options::{Options, PemError},
     past,
@@ -164,7 +164,7 @@ impl HandlerChain {
     }
 
     /// Answers one request. Never fails: every failure is an answer, a panic included.
-    pub(super) async fn handle(&self, from: &Connection, mut request: Request<Incoming>) -> Response {
+    pub(super) async fn handle(&self, from: &Connection, mut request: Request<RequestBody>) -> Response {
         let is_head = request.method() == Method::HEAD;
         // In the request, it reaches the record and the servers behind this one.
         let id = audit::id_of(request.headers());
@@ -186,7 +186,7 @@ impl HandlerChain {
     }
 
     /// Reads the request line once, waits until the server is ready, and finds the user.
-    async fn with_authentication(&self, from: &Connection, mut request: Request<Incoming>) -> Response {
+    async fn with_authentication(&self, from: &Connection, mut request: Request<RequestBody>) -> Response {
         let headers = request.headers().clone();
         let origin = Origin::new(request.uri(), &headers, from.remote);
         let query = Query::parse(request.uri().query().unwrap_or_default());
@@ -199,6 +199,9 @@ impl HandlerChain {
             self.filters.audit_refusal(sender, &what, &origin, status);
             if is_grpc { grpc::refusal(status) } else { reply::status(status) }
         };
+        if self.lifecycle.closed.is_cancelled() {
+            return not_ready(from, &request, &what, is_grpc, STOPPED);
+        }
         if (is_grpc || !request::is_open_to_all(&what))
             && let Err(why) = self.readiness.let_in(from.remote.is_some(), &what).await
         {
@@ -292,7 +295,7 @@ impl HandlerChain {
         context: &Context,
         class: &Classification,
         entry: &audit::Entry<'_>,
-        request: Request<Incoming>,
+        request: Request<RequestBody>,
     ) -> Result<Response, Status> {
         let what = &context.what;
         let is_open = request::is_open_to_all(what);
@@ -353,7 +356,7 @@ impl HandlerChain {
         &self,
         context: &Context,
         entry: &audit::Entry<'_>,
-        request: Request<Incoming>,
+        request: Request<RequestBody>,
     ) -> Result<Response, Status> {
         let service = Box::pin(self.services.serve(context, request));
         let (answer, reads) = audit::secret_reads::collect(service).await;

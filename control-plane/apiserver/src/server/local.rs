@@ -1,6 +1,6 @@
 //! The in-memory channel: the same HTTP/2 service as on the network, over a pipe, with an identity of its own.
 
-use std::sync::Arc;
+use std::{future::ready, io, sync::Weak};
 
 use hyper_util::rt::TokioIo;
 use tonic::transport::{Channel, Endpoint};
@@ -9,16 +9,19 @@ use super::{
     HandlerChain,
     connection::{self, Connection},
 };
-use crate::{authn::Identity, limits};
+use crate::{authn::Identity, lifecycle::STOPPED, limits};
 
-/// A channel that connects, when first used, to `chain` as `who`.
-pub fn channel(chain: Arc<HandlerChain>, who: Identity) -> Channel {
+/// A channel that connects, when first used, to `chain` as `who`. It does not keep a stopped server in memory.
+pub fn channel(chain: Weak<HandlerChain>, who: Identity) -> Channel {
     let connect = tower::service_fn(move |_| {
-        let (chain, connection) = (chain.clone(), Connection::local(who.clone()));
+        let Some(chain) = chain.upgrade().filter(|chain| !chain.lifecycle.closed.is_cancelled()) else {
+            return ready(Err(io::Error::new(io::ErrorKind::ConnectionRefused, STOPPED)));
+        };
+        let connection = Connection::local(who.clone());
         let (ours, theirs) = tokio::io::duplex(limits::LOCAL_CHANNEL_BYTES);
         let tasks = chain.lifecycle.tasks.clone();
         tasks.spawn(connection::serve(chain, ours, connection));
-        async move { Ok::<_, std::io::Error>(TokioIo::new(theirs)) }
+        ready(Ok(TokioIo::new(theirs)))
     });
     Endpoint::from_static("http://local").http2_adaptive_window(true).connect_with_connector_lazy(connect)
 }

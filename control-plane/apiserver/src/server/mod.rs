@@ -9,7 +9,9 @@ mod handler_chain;
 mod local;
 mod reload;
 mod revocable;
+mod service;
 mod shared_port;
+mod sni;
 mod tls;
 
 use std::{net::SocketAddr, path::PathBuf, sync::Arc};
@@ -25,15 +27,18 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::handler_chain::HandlerChain;
+pub use self::service::ApiService;
 use self::{connection::Connection, connection_limits::Connections, shared_port::SharedPort};
 use crate::{
     aggregation,
-    authn::{Identity, jwt, token, token_file},
+    authn::{Identity, custom::Authenticator, jwt, token, token_file},
     authz::{chain as authorizers, policy},
     endpoint::Endpoint,
-    flow_control, limits,
+    flow_control,
+    lifecycle::STOPPED,
+    limits,
     membership::Membership,
-    options::{Options, PemError},
+    options::{Options, Pem, PemError},
     report::Report,
     type_checking,
 };
@@ -146,6 +151,11 @@ impl Server {
         self.handle.chain.discovery.membership.get_or_init(|| membership);
     }
 
+    /// Adds an authenticator for bearer tokens. Only the first call has an effect.
+    pub fn set_authenticator(&self, authenticator: Arc<dyn Authenticator>) {
+        self.handle.chain.authenticator.custom.get_or_init(|| authenticator);
+    }
+
     /// Has `endpoint` answer the requests for exactly this path.
     pub fn serve_endpoint(&self, path: &'static str, endpoint: Box<dyn Endpoint>) {
         self.handle.chain.discovery.endpoints.write().insert(path, endpoint.into());
@@ -235,7 +245,7 @@ impl Server {
         if tokio::time::timeout(limits::CUT_OFF_TIMEOUT, lifecycle.tasks.wait()).await.is_err() {
             tracing::warn!("requests did not end when they were cut off");
         }
-        chain.auditor.flush().await;
+        chain.auditor.close().await;
         Ok(())
     }
 }
@@ -245,7 +255,7 @@ impl Handle {
     /// as if it had come by network.
     pub fn local_channel(&self, caller: Caller) -> tonic::transport::Channel {
         let who = Identity { caller }.authenticated();
-        local::channel(self.chain.clone(), who)
+        local::channel(Arc::downgrade(&self.chain), who)
     }
 
     /// Serves HTTP on a connection from `remote` that the embedding program has accepted, and has authenticated as `caller`.
@@ -253,6 +263,17 @@ impl Handle {
         let mut from = Connection::local(Identity { caller }.authenticated());
         from.remote = Some(remote);
         self.chain.lifecycle.tasks.spawn(connection::serve(self.chain.clone(), stream, from));
+    }
+
+    /// Returns the API as a tower service, to mount in an axum or tonic server.
+    pub fn service(&self) -> ApiService {
+        ApiService::new(&self.chain)
+    }
+
+    /// Sets or renews an additional serving certificate. New connections receive it if they request a DNS name that it covers and
+    /// [`Options::certificate`] does not. After an error, the previous certificate stays in use.
+    pub fn set_serving_certificate(&self, certificate: &Pem, key: &Pem) -> Result<(), Error> {
+        self.tls.set_custom(certificate, key)
     }
 
     /// The way in for what serves paths of its own; see [`endpoint`](crate::endpoint).
@@ -289,10 +310,11 @@ impl Handle {
         self.chain.authenticator.issuer().is_some_and(|issuer| issuer.names_signing_key(token))
     }
 
-    /// Waits until requests can be authorized.
+    /// Waits until requests can be authorized. Fails once the server has stopped.
     #[boxed]
     pub async fn ready(&self) -> Result<(), Status> {
-        self.chain.readiness.ready().await
+        let ready = self.chain.lifecycle.closed.run_until_cancelled(self.chain.readiness.ready()).await;
+        ready.unwrap_or_else(|| Err(Status::unavailable(STOPPED)))
     }
 }
 

@@ -3,17 +3,18 @@
 use std::sync::{Arc, OnceLock};
 
 use api::certificates::Certificate;
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use rustls::{
     ClientConfig, RootCertStore, ServerConfig,
-    client::verify_server_name,
     crypto::{CryptoProvider, aws_lc_rs},
-    server::{ParsedCertificate, WebPkiClientVerifier, danger::ClientCertVerifier},
+    server::{WebPkiClientVerifier, danger::ClientCertVerifier},
+    sign::CertifiedKey,
 };
-use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject};
+use rustls_pki_types::{CertificateDer, PrivateKeyDer, UnixTime, pem::PemObject};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
+use super::sni::Certificates;
 use crate::{
     authn::{Identity, Peer, x509},
     options::{Options, Pem},
@@ -42,6 +43,11 @@ pub enum Error {
     /// Every user could speak for every other.
     #[error("the request header CA also signs the certificates of users: name the proxies that are allowed")]
     EverybodyIsProxy,
+    /// No client could select the additional serving certificate.
+    #[error(
+        "the serving certificate needs a DNS name that is not in the certificate issued by the cluster CA"
+    )]
+    NoDistinctName,
 }
 
 /// The server's TLS settings; replaced as a whole, so that new connections see certificate and CAs
@@ -51,15 +57,25 @@ pub struct Reloadable(ArcSwap<Settings>);
 impl Reloadable {
     /// Reads the settings.
     pub fn load(options: &Options) -> Result<Self, super::Error> {
-        Ok(Self(ArcSwap::new(settings(options)?)))
+        Ok(Self(ArcSwap::new(settings(options, Arc::default())?)))
     }
 
     /// Reads them again; on failure the old ones stay.
     pub fn reload(&self, options: &Options) -> Result<(), super::Error> {
-        let new = settings(options)?;
+        let new = settings(options, self.current().serving.custom.clone())?;
         let old = self.0.swap(new.clone());
         old.next.get_or_init(|| new);
         old.is_replaced.cancel();
+        Ok(())
+    }
+
+    /// Replaces the embedding application's certificate.
+    pub fn set_custom(&self, certificate: &Pem, key: &Pem) -> Result<(), super::Error> {
+        let (custom, settings) = (certified_key(certificate, key)?, self.current());
+        if !settings.serving.would_serve(&custom) {
+            return Err(Error::NoDistinctName.into());
+        }
+        settings.serving.custom.store(Some(custom));
         Ok(())
     }
 
@@ -75,7 +91,7 @@ pub struct Settings {
     pub acceptor: TlsAcceptor,
     /// The same without client certificates.
     pub anonymous_acceptor: TlsAcceptor,
-    certificate: CertificateDer<'static>,
+    serving: Arc<Certificates>,
     front_proxy: Option<FrontProxy>,
     verifier: Arc<dyn ClientCertVerifier>,
     /// The settings that have replaced these.
@@ -108,12 +124,9 @@ impl Settings {
         })
     }
 
-    /// Whether the server's certificate is valid for a DNS name or an IP address.
+    /// Whether a serving certificate is valid for a DNS name or an IP address.
     pub fn has_name(&self, host: &str) -> bool {
-        match (ParsedCertificate::try_from(&self.certificate), ServerName::try_from(host)) {
-            (Ok(certificate), Ok(name)) => verify_server_name(&certificate, &name).is_ok(),
-            (Err(_), _) | (_, Err(_)) => false,
-        }
+        self.serving.find(host).is_some()
     }
 
     /// Ends when later settings would not have accepted these certificates in their handshake: their CA was removed.
@@ -154,9 +167,18 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(aws_lc_rs::default_provider())
 }
 
-fn settings(options: &Options) -> Result<Arc<Settings>, super::Error> {
-    let certificates = certificates("server certificate", &options.certificate.read()?)?;
-    let key = private_key("server key", &options.key.read()?)?;
+fn certified_key(certificate: &Pem, key: &Pem) -> Result<Arc<CertifiedKey>, super::Error> {
+    let chain = certificates("server certificate", &certificate.read()?)?;
+    let key = private_key("server key", &key.read()?)?;
+    Ok(Arc::new(CertifiedKey::from_der(chain, key, &provider()).map_err(Error::from)?))
+}
+
+fn settings(
+    options: &Options,
+    custom: Arc<ArcSwapOption<CertifiedKey>>,
+) -> Result<Arc<Settings>, super::Error> {
+    let serving =
+        Arc::new(Certificates { cluster: certified_key(&options.certificate, &options.key)?, custom });
     let (users, delegated) = (options.client_ca.read()?, &options.delegated_authentication);
     let proxies =
         delegated.requestheader_client_ca_file.clone().map(|path| Pem::Path(path).read()).transpose()?;
@@ -164,9 +186,9 @@ fn settings(options: &Options) -> Result<Arc<Settings>, super::Error> {
         None => None,
         Some(proxies) => {
             let allowed_names = delegated.requestheader_allowed_names.clone();
-            let signs_users = self::certificates("client CA", &users)?;
+            let signs_users = certificates("client CA", &users)?;
             let is_shared =
-                self::certificates("request header CA", proxies)?.iter().any(|one| signs_users.contains(one));
+                certificates("request header CA", proxies)?.iter().any(|one| signs_users.contains(one));
             if is_shared && allowed_names.is_empty() {
                 return Err(Error::EverybodyIsProxy.into());
             }
@@ -178,14 +200,14 @@ fn settings(options: &Options) -> Result<Arc<Settings>, super::Error> {
         let mut config = ServerConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()?
             .with_client_cert_verifier(verifier)
-            .with_single_cert(certificates.clone(), key.clone_key())?;
+            .with_cert_resolver(serving.clone());
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         Ok(TlsAcceptor::from(Arc::new(config)))
     };
     Ok(Arc::new(Settings {
         acceptor: accepting(verifier.clone())?,
         anonymous_acceptor: accepting(WebPkiClientVerifier::no_client_auth())?,
-        certificate: certificates[0].clone(),
+        serving,
         front_proxy,
         verifier,
         next: OnceLock::new(),
