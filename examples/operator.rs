@@ -2,16 +2,11 @@
 //!
 //! Run it with `cargo run --release -p kontiki --example operator`.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use kontiki::{
     Client, Context, ControlPlane, Plugin, PluginError, Rights, async_trait,
-    client::{
-        Error, Informer, ObjectKey, Queue,
-        driver::{self, After, Reconcile},
-        refs,
-        typed::Deletion,
-    },
+    client::{Error, driver::After, refs, typed::Deletion},
     k8s_openapi::api::core::v1::ConfigMap,
 };
 use kube::{CustomResource, CustomResourceExt as _, api::ObjectMeta};
@@ -41,50 +36,35 @@ impl Plugin for Greeter {
     }
 
     async fn run(&self, context: Context) -> Result<(), PluginError> {
-        let greetings = context.informers.get::<Greeting>();
-        let maps = context.informers.get::<ConfigMap>();
-        // A Greeting is reconciled when it changes, and when a ConfigMap that it owns changes.
-        let queue = Queue::default();
-        driver::enqueue_changes(&greetings, &queue);
-        driver::enqueue(&maps, &queue, |change| driver::owners(change, "Greeting"));
-        context.drive("greeter", Reconciler { client: context.client.clone(), greetings, maps }, queue);
+        context
+            .controller("greeter")
+            .reconciles(&context.informers.get::<Greeting>())
+            .owns(&context.informers.get::<ConfigMap>())
+            .run_fn(reconcile);
         Ok(())
     }
 }
 // ANCHOR_END: plugin
 
 // ANCHOR: reconcile
-struct Reconciler {
-    client: Client,
-    greetings: Informer<Greeting>,
-    maps: Informer<ConfigMap>,
-}
-
-#[async_trait]
-impl Reconcile for Reconciler {
-    type Key = ObjectKey;
-
-    async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
-        // The garbage collector deletes the ConfigMap of a Greeting that is gone.
-        let Some(greeting) = self.greetings.get(key) else { return Ok(After::Change) };
-        let data = Some([("text".to_owned(), format!("Hello, {}!", greeting.spec.name))].into());
-        match self.maps.owned_by(refs::uid(&*greeting)).first() {
-            None => {
-                let metadata = ObjectMeta {
-                    name: greeting.metadata.name.clone(),
-                    namespace: greeting.metadata.namespace.clone(),
-                    owner_references: Some(vec![refs::controller_reference(&*greeting)]),
-                    ..ObjectMeta::default()
-                };
-                self.client.create(&ConfigMap { metadata, data, ..ConfigMap::default() }).await?;
-            }
-            Some(map) if map.data != data => {
-                self.client.update(&ConfigMap { data, ..ConfigMap::clone(map) }).await?;
-            }
-            Some(_) => {}
+async fn reconcile(greeting: Arc<Greeting>, context: Context) -> Result<After, Error> {
+    let data = Some([("text".to_owned(), format!("Hello, {}!", greeting.spec.name))].into());
+    match context.informers.get::<ConfigMap>().owned_by(refs::uid(&*greeting)).first() {
+        None => {
+            let metadata = ObjectMeta {
+                name: greeting.metadata.name.clone(),
+                namespace: greeting.metadata.namespace.clone(),
+                owner_references: Some(vec![refs::controller_reference(&*greeting)]),
+                ..ObjectMeta::default()
+            };
+            context.client.create(&ConfigMap { metadata, data, ..ConfigMap::default() }).await?;
         }
-        Ok(After::Change)
+        Some(map) if map.data != data => {
+            context.client.update(&ConfigMap { data, ..ConfigMap::clone(map) }).await?;
+        }
+        Some(_) => {}
     }
+    Ok(After::Change)
 }
 // ANCHOR_END: reconcile
 

@@ -5,98 +5,21 @@
 //! Knows workers, back-off and logging; must not know what is reconciled. A failure is logged here and
 //! nowhere else: conflicts and objects that are gone quietly, since they only mean that the cache was behind.
 //!
-//! # A whole controller
-//!
-//! Each ConfigMap with the label `example.com/secret` gets one Secret with a generated name. The garbage collector deletes the Secret
-//! with its owner.
-//!
-//! ```
-//! use std::time::Duration;
-//!
-//! use async_trait::async_trait;
-//! use k8s_openapi::api::core::v1::{ConfigMap, Secret};
-//! use kontiki_client::{
-//!     Client, Context, Error, Expectations, Informer, ObjectKey, Plugin, PluginError, Queue, Rights,
-//!     driver::{After, Reconcile, enqueue, enqueue_changes, owners},
-//!     informer::Selection,
-//!     refs,
-//! };
-//!
-//! struct SecretGenerator;
-//!
-//! #[async_trait]
-//! impl Plugin for SecretGenerator {
-//!     fn name(&self) -> &str {
-//!         "secret-generator"
-//!     }
-//!
-//!     fn rights(&self) -> Rights {
-//!         Rights::new().read::<ConfigMap>().read::<Secret>().allow(&["create"], "", &["secrets"])
-//!     }
-//!
-//!     async fn run(&self, context: Context) -> Result<(), PluginError> {
-//!         let labeled = Selection { labels: "example.com/secret".into(), ..Selection::default() };
-//!         let controller = Controller {
-//!             client: context.client.clone(),
-//!             maps: context.informers.select(labeled),
-//!             secrets: context.informers.get(),
-//!             expectations: Expectations::default(),
-//!         };
-//!         let queue = Queue::default();
-//!         enqueue_changes(&controller.maps, &queue);
-//!         enqueue(&controller.secrets, &queue, |change| owners(change, "ConfigMap"));
-//!         context.drive("secret-generator", controller, queue);
-//!         Ok(())
-//!     }
-//! }
-//!
-//! struct Controller {
-//!     client: Client,
-//!     maps: Informer<ConfigMap>,
-//!     secrets: Informer<Secret>,
-//!     expectations: Expectations,
-//! }
-//!
-//! #[async_trait]
-//! impl Reconcile for Controller {
-//!     type Key = ObjectKey;
-//!
-//!     async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
-//!         let Some(map) = self.maps.get(key) else {
-//!             self.expectations.forget(key);
-//!             return Ok(After::Change);
-//!         };
-//!         // A cache that lags behind would make us create a second Secret.
-//!         if !self.expectations.satisfied(key, &self.secrets) {
-//!             return Ok(After::Delay(Duration::from_secs(5)));
-//!         }
-//!         if self.secrets.owned_by(refs::uid(&*map)).is_empty() {
-//!             let mut secret = Secret::default();
-//!             secret.metadata.namespace = Some(key.namespace.clone());
-//!             secret.metadata.generate_name = Some(format!("{}-", key.name));
-//!             secret.metadata.owner_references = Some(vec![refs::controller_reference(&*map)]);
-//!             let created = self.client.create(&secret).await?;
-//!             self.expectations.created(key, std::iter::once(&created));
-//!         }
-//!         Ok(After::Change)
-//!     }
-//! }
-//! ```
+//! [`Controller`](crate::Controller) starts this loop.
 
 use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use futures::future::BoxFuture;
 use jiff::Timestamp;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, warn};
 
 use crate::{
-    Error, Informer, ObjectKey, clock,
+    Error, Informer, clock,
     error::chain,
-    informer::{Cached, Change},
+    informer::Cached,
     limits,
     queue::{Key, Queue},
     refs,
@@ -127,44 +50,11 @@ pub trait Reconcile: Send + Sync + 'static {
     }
 }
 
-/// Puts the keys of changed objects into a queue.
-pub fn enqueue_changes<K: Cached>(informer: &Informer<K>, queue: &Queue<ObjectKey>) {
-    enqueue(informer, queue, |change| vec![change.key()]);
-}
-
-/// Puts the keys that a change concerns into a queue.
-pub fn enqueue<K: Cached>(
-    informer: &Informer<K>,
-    queue: &Queue<ObjectKey>,
-    keys: impl Fn(&Change<K>) -> Vec<ObjectKey> + Send + Sync + 'static,
-) {
-    let queue = queue.clone();
-    informer.on_change(move |change| add_all(&queue, keys(change)));
-}
-
-fn add_all(queue: &Queue<ObjectKey>, keys: Vec<ObjectKey>) {
-    keys.into_iter().for_each(|key| queue.add(key));
-}
-
 /// The newest revision of an object and its children, for [`Reconcile::last_change`].
 pub fn last_change<K: Cached, C: Cached>(object: Option<Arc<K>>, children: &Informer<C>) -> u64 {
     let Some(object) = object else { return 0 };
     let children = children.owned_by(object.meta().uid.as_deref().unwrap_or(""));
     children.iter().map(|child| refs::revision(child.meta())).fold(refs::revision(object.meta()), u64::max)
-}
-
-/// Keys of the controlling owners of one kind, before and after a change.
-pub fn owners<K: Cached>(change: &Change<K>, kind: &str) -> Vec<ObjectKey> {
-    let states = [change.old.as_ref(), change.new.as_ref()];
-    let mut keys: Vec<ObjectKey> =
-        states.iter().flatten().filter_map(|o| owner_key(o.meta(), kind)).collect();
-    keys.dedup();
-    keys
-}
-
-fn owner_key(meta: &ObjectMeta, kind: &str) -> Option<ObjectKey> {
-    let owner = refs::controller_of(meta).filter(|owner| owner.kind == kind)?;
-    Some(ObjectKey::new(meta.namespace.as_deref().unwrap_or(""), &owner.name))
 }
 
 /// Looks again as soon as this time is over.
@@ -175,7 +65,7 @@ pub fn after(at: Timestamp) -> After {
 }
 
 /// Runs `workers` workers over the queue until shutdown, then lets them finish what they do.
-pub async fn run<K: Key>(
+pub(crate) async fn run<K: Key>(
     name: &'static str,
     controller: Arc<dyn Reconcile<Key = K>>,
     queue: Queue<K>,

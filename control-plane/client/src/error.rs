@@ -63,6 +63,13 @@ impl Error {
         })
     }
 
+    /// The authorizer's message, which names the verb and the resource, if it denied the request. Admission also responds with 403,
+    /// for example when a quota is exceeded, and only the message tells the two apart.
+    pub(crate) fn missing_permission(&self) -> Option<&str> {
+        let status = self.status().filter(|status| status.is(Reason::Forbidden))?;
+        status.message.contains("forbidden: User \"").then_some(status.message.as_str())
+    }
+
     /// What the API said, unless the object was malformed.
     pub fn status(&self) -> Option<&Status> {
         match self {

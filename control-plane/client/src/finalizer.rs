@@ -1,42 +1,53 @@
-//! Finalizers that keep an object for as long as something uses it.
+//! Finalizers, which delay the deletion of an object until its controller has cleaned up.
 //!
 //! ```
 //! use k8s_openapi::api::core::v1::ConfigMap;
-//! use kontiki_client::{Client, Error, finalizer::{self, Due}};
+//! use kontiki_client::{Client, Error, driver::After, finalizer::{self, Cleanup}};
+//! # async fn upload(_: &ConfigMap) -> Result<(), Error> { Ok(()) }
+//! # async fn delete_upload(_: &ConfigMap) -> Result<(), Error> { Ok(()) }
 //!
-//! async fn protect(client: &Client, map: &ConfigMap, is_in_use: bool) -> Result<(), Error> {
-//!     const NAME: &str = "example.com/in-use";
-//!     match finalizer::due(map, NAME) {
-//!         Due::Add => finalizer::add(client, map, NAME).await,
-//!         Due::Remove if !is_in_use => finalizer::remove(client, map, NAME).await,
-//!         Due::Remove | Due::Nothing => Ok(()),
-//!     }
+//! async fn reconcile(client: &Client, map: &ConfigMap) -> Result<After, Error> {
+//!     let apply = async { upload(map).await.map(|()| After::Change) };
+//!     let cleanup = async { delete_upload(map).await.map(|()| Cleanup::Done) };
+//!     finalizer::run(client, map, "example.com/upload", apply, cleanup).await
 //! }
 //! ```
 
 use serde_json::json;
 
-use crate::{Client, Error, Object, refs};
+use crate::{Client, Error, Object, driver::After, refs};
 
-/// What is due with the finalizer of an object.
-#[derive(Debug, PartialEq, Eq)]
-pub enum Due {
-    /// The finalizer is as it should be.
-    Nothing,
-    /// The object lacks the finalizer and is not being deleted.
-    Add,
-    /// The object is being deleted: clean up, then remove the finalizer.
-    Remove,
+/// The result of cleaning up after an object that is being deleted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cleanup {
+    /// The finalizer can be removed.
+    Done,
+    /// The finalizer stays, and the object is reconciled again as specified.
+    Pending(After),
 }
 
-/// Decides what to do about one finalizer of an object.
-pub fn due<K: Object>(object: &K, finalizer: &str) -> Due {
-    let has = object.metadata().finalizers.iter().flatten().any(|own| own == finalizer);
-    match (refs::is_terminating(object), has) {
-        (true, true) => Due::Remove,
-        (false, false) => Due::Add,
-        (true, false) | (false, true) => Due::Nothing,
+/// Performs one reconcile pass under a finalizer. Awaits at most one of the two futures; both must be idempotent.
+///
+/// The first pass only adds the finalizer, and that change triggers the next pass. So `apply` never runs for an object that could be
+/// deleted without `cleanup`. Once deletion has begun, `cleanup` runs until it returns [`Cleanup::Done`]. Needs permission to `patch`.
+pub async fn run<K: Object>(
+    client: &Client,
+    object: &K,
+    finalizer: &str,
+    apply: impl Future<Output = Result<After, Error>>,
+    cleanup: impl Future<Output = Result<Cleanup, Error>>,
+) -> Result<After, Error> {
+    let is_present = object.metadata().finalizers.iter().flatten().any(|own| own == finalizer);
+    match (refs::is_terminating(object), is_present) {
+        (false, false) => add(client, object, finalizer).await?,
+        (false, true) => return apply.await,
+        (true, true) => match cleanup.await? {
+            Cleanup::Done => remove(client, object, finalizer).await?,
+            Cleanup::Pending(after) => return Ok(after),
+        },
+        (true, false) => {}
     }
+    Ok(After::Change)
 }
 
 /// Adds a finalizer. Fails with a conflict if the object has changed since it was read. Needs the right to `patch`.

@@ -73,7 +73,7 @@ pub use error::Error;
 pub use expectations::Expectations;
 pub use informer::{Informer, Informers, ObjectKey};
 pub use plugin::{
-    Connection, Context, Identity, Leadership, Monitor, Plugin, PluginError, Rights, Supervisor,
+    Connection, Context, Controller, Identity, Leadership, Monitor, Plugin, PluginError, Rights, Supervisor,
     SupervisorError,
 };
 pub use prometheus_client;

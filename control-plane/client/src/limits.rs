@@ -72,6 +72,14 @@ pub const WORKERS: usize = 5;
 pub const RESTART_FIRST: Duration = Duration::from_millis(500);
 /// See [`RESTART_FIRST`]. A run that lasts longer than this resets the back-off.
 pub const RESTART_MAX: Duration = Duration::from_secs(30);
+/// Consecutive failed runs after which a plugin gives up its Lease. Their back-offs add up to at most 7.5 s.
+pub const RESIGN_FAILURES: u32 = 5;
+/// A run that lasts this long resets that count. Longer than common timeouts, so that runs that fail slowly count too.
+pub const STABLE_RUN_MIN: Duration = Duration::from_secs(300);
+/// Minimum time between two resignations of a group for the same member in one process. Each interrupts the healthy members too.
+pub const GROUP_RESIGN_INTERVAL: Duration = Duration::from_secs(600);
+/// Keys of one plugin that are remembered as lacking a permission. Further keys are recorded at a retry, once there is room.
+pub const DENIED_KEYS_MAX: usize = 64;
 /// First and longest wait after the roles of plugins could not be written. The first is short, because a new cluster has no namespaces yet.
 pub const GRANT_RETRY_FIRST: Duration = Duration::from_millis(5);
 /// See [`GRANT_RETRY_FIRST`].

@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use client::{
     Client, Error, Informer, Object, ObjectKey,
-    driver::owners,
     informer::{Cached, Change},
     labels::{self, Labels},
     refs::{self, controller_of},
@@ -43,13 +42,12 @@ pub(crate) fn selects(selector: Option<&LabelSelector>, labels: Option<&Labels>)
 }
 
 /// The owner of a pod, before and after a change; of an orphan that is new to them, everybody who might adopt it.
-pub(crate) fn concerned<K: Cached>(
-    kind: &str,
+pub(crate) fn concerned<O: Object, K: Cached>(
     candidates: &Informer<K>,
     change: &Change<Pod>,
     selects: impl Fn(&K, Option<&Labels>) -> bool,
 ) -> Vec<ObjectKey> {
-    let mut keys = owners(change, kind);
+    let mut keys = change.owners::<O>();
     let was_offered = |old: &Pod, new: &Pod| {
         old.metadata.uid == new.metadata.uid
             && controller_of(&old.metadata).is_none()

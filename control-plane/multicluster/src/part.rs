@@ -88,7 +88,7 @@ pub struct Member {
     pub is_hub: bool,
     /// The hub, with this member's rights. Objects that it writes may have labels, but no annotations, finalizers or owners.
     pub hub: Client,
-    /// Informers of the hub, which end with the run. [`Context::drive`] does not wait for them, and without the hub they never sync: wait
+    /// Informers of the hub, which end with the run. A controller does not wait for them, and without the hub they never sync: wait
     /// for [`Informers::wait_synced`] before taking the absence of an object for its deletion.
     pub hub_informers: Informers,
     /// All members. The context's informers include it.

@@ -1,11 +1,10 @@
 //! A controller. Every server has it, and it runs on the one that wins its election.
 
+use std::sync::Arc;
+
 use kontiki::{
     Context, Plugin, PluginError, Rights, async_trait,
-    client::{
-        Error, Informer, ObjectKey, Queue,
-        driver::{self, After, Reconcile},
-    },
+    client::{Error, driver::After},
     k8s_openapi::api::core::v1::{Container, Pod, PodSpec},
 };
 use kube::{Resource as _, api::ObjectMeta};
@@ -32,38 +31,26 @@ impl Plugin for BackupController {
 
     /// Called at the start of each term. What it starts ends with the term.
     async fn run(&self, context: Context) -> Result<(), PluginError> {
-        let (backups, queue) = (context.informers.get::<Backup>(), Queue::<ObjectKey>::default());
-        driver::enqueue_changes(&backups, &queue);
-        context.drive("backup", Reconciler { context: context.clone(), backups }, queue);
+        context.controller("backup").reconciles(&context.informers.get::<Backup>()).run_fn(reconcile);
         _ = self.terms.try_send(context);
         Ok(())
     }
 }
 
-struct Reconciler {
-    context: Context,
-    backups: Informer<Backup>,
-}
-
-#[async_trait]
-impl Reconcile for Reconciler {
-    type Key = ObjectKey;
-
-    async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
-        let Some(backup) = self.backups.get(key).filter(|backup| backup.status.is_none()) else {
-            return Ok(After::Change);
-        };
-        let client = &self.context.client;
-        // An earlier pass, or an earlier leader, may have got this far.
-        if let Err(error) = client.create(&pod_for(&backup)).await
-            && !error.is_already_exists()
-        {
-            return Err(error);
-        }
-        let status = BackupStatus { started_by: self.context.instance().to_owned() };
-        client.update_status(&Backup { status: Some(status), ..Backup::clone(&backup) }).await?;
-        Ok(After::Change)
+async fn reconcile(backup: Arc<Backup>, context: Context) -> Result<After, Error> {
+    if backup.status.is_some() {
+        return Ok(After::Change);
     }
+    let client = &context.client;
+    // An earlier pass, or an earlier leader, may have got this far.
+    if let Err(error) = client.create(&pod_for(&backup)).await
+        && !error.is_already_exists()
+    {
+        return Err(error);
+    }
+    let status = BackupStatus { started_by: context.instance().to_owned() };
+    client.update_status(&Backup { status: Some(status), ..Backup::clone(&backup) }).await?;
+    Ok(After::Change)
 }
 
 /// The pod that makes the copy. The Backup owns it, so the garbage collector deletes it with the Backup.

@@ -21,6 +21,7 @@ mod tests;
 use std::{future::Future, sync::Arc, time::Duration};
 
 use api::{
+    Reason,
     known_bugs::{self, Bug},
     objects::{Fence, Objects},
 };
@@ -76,7 +77,11 @@ pub(crate) struct Resources {
     pub runtime: Option<Handle>,
     /// Without it, a process that was killed is replaced only when its Lease has expired.
     pub liveness: Option<Liveness>,
+    /// Called during a campaign with the server's message if access to the Lease is forbidden, and with `None` if it is allowed.
+    pub on_access: Option<Arc<OnAccess>>,
 }
+
+type OnAccess = dyn Fn(Option<String>) + Send + Sync;
 
 /// A candidate for leadership.
 pub(crate) struct Elector {
@@ -107,6 +112,7 @@ struct Observed {
 enum Ended {
     Finished,
     Lost,
+    Resigned,
     Shutdown,
 }
 
@@ -130,6 +136,8 @@ impl Elector {
     /// Campaigns, and runs `lead` once per term until shutdown. Its context is fenced, and its `shutdown` ends with the term; `lead`
     /// then has [`limits::STEP_DOWN_TIMEOUT`] to return. If `lead` returns on its own, the Lease is released and this returns too. It
     /// is also released at shutdown, so that another candidate need not wait.
+    ///
+    /// `lead` resigns by cancelling its `shutdown`: the Lease is released, and this candidate lets the standbys go first.
     ///
     /// A candidate that begins as a standby calls `lead` once for a term that is already over, and can write nothing. The informers
     /// that `lead` asks for then are warm when a real term begins.
@@ -155,25 +163,30 @@ impl Elector {
                 self.lock.clone().hold(lease, fence.clone(), context.recovered.clone()).boxed(),
                 &runtime,
             );
-            let mut work = Box::pin(lead(context));
+            let mut work = Box::pin(lead(context)).fuse();
             let ended = tokio::select! {
                 biased;
                 () = shutdown.cancelled() => Ended::Shutdown,
                 _ = renewals.join_next() => Ended::Lost,
-                () = &mut work => Ended::Finished,
+                () = term.cancelled() => Ended::Resigned,
+                // Work on another thread may resign and end between these two polls.
+                () = &mut work => if term.is_cancelled() { Ended::Resigned } else { Ended::Finished },
             };
             term.cancel();
-            if ended != Ended::Finished
-                && tokio::time::timeout(limits::STEP_DOWN_TIMEOUT, work).await.is_err()
-            {
+            if !work.is_terminated() && tokio::time::timeout(limits::STEP_DOWN_TIMEOUT, work).await.is_err() {
                 warn!(lease = name, "the leader's work did not end in time and was stopped");
             }
             renewals.shutdown().await;
             self.context.informers.drop_ended_handlers();
-            if ended != Ended::Lost {
-                return self.lock.release(&fence).boxed().await;
+            match ended {
+                Ended::Finished | Ended::Shutdown => return self.lock.release(&fence).boxed().await,
+                Ended::Lost => warn!(lease = name, term = fence.transitions, "leadership lost"),
+                Ended::Resigned => {
+                    self.lock.release(&fence).boxed().await;
+                    // Each standby reads the Lease twice in this time.
+                    shutdown.run_until_cancelled(tokio::time::sleep(self.lock.options.retry * 2)).await;
+                }
             }
-            warn!(lease = name, term = fence.transitions, "leadership lost");
         }
     }
 
@@ -183,7 +196,15 @@ impl Elector {
             let (retry, mut failures) = (self.lock.options.retry, 0u32);
             loop {
                 let was_new = self.is_new;
-                let pause = match tokio::time::timeout(self.lock.call_timeout(), self.try_acquire()).await {
+                let attempt = tokio::time::timeout(self.lock.call_timeout(), self.try_acquire()).await;
+                if let (Some(on_access), Ok(outcome)) = (&self.resources.on_access, &attempt) {
+                    match outcome {
+                        Ok(_) => on_access(None),
+                        Err(error) if error.is(Reason::Forbidden) => on_access(Some(chain(error))),
+                        Err(_) => {}
+                    }
+                }
+                let pause = match attempt {
                     Ok(Ok(Some(lease))) => {
                         (self.observed, self.holder_ended) = (None, Fuse::terminated());
                         (self.transitions, self.is_new) = (transitions(&lease), false);

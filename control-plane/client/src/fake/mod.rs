@@ -96,6 +96,11 @@ impl Objects {
         self.shared.state.lock().refuses_watches = refuse;
     }
 
+    /// Whether new watches are forbidden, as they are for a user who lacks the permission.
+    pub fn forbid_watches(&self, forbid: bool) {
+        self.shared.state.lock().forbids_watches = forbid;
+    }
+
     /// Whether lists of a resource fail unless they are empty, as they do while its conversion webhook is down.
     pub fn fail_conversion(&self, resource: &GroupVersionResource, fail: bool) {
         let unconvertible = &mut self.shared.state.lock().unconvertible;
@@ -178,6 +183,9 @@ impl api::objects::Objects for Objects {
         let state = self.shared.state.lock();
         if state.refuses_watches {
             return Err(Status::unavailable("watches are refused"));
+        }
+        if state.forbids_watches {
+            return Err(Status::forbidden(&scope.resource.group_resource(), "", "the user cannot watch it"));
         }
         let from_start = matches!(options.resource_version.as_str(), "" | "0") || options.send_initial_events;
         let mut first: Vec<Result<WatchEvent, Status>> = Vec::new();

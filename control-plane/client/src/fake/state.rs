@@ -22,6 +22,7 @@ pub(super) struct State {
     /// Watches of an earlier epoch are over.
     pub(super) epoch: u64,
     pub(super) refuses_watches: bool,
+    pub(super) forbids_watches: bool,
     /// Resources whose lists fail unless they are empty.
     pub(super) unconvertible: BTreeSet<GroupVersionResource>,
     /// Resources that a test has added to discovery.

@@ -186,6 +186,12 @@ impl Informers {
         Ok(())
     }
 
+    /// The server's message for the first informer handed out that is forbidden to list or watch.
+    pub(crate) fn denial(&self) -> Option<String> {
+        let handed_out = self.handed_out.lock();
+        handed_out.iter().filter(|one| !one.stop.is_cancelled()).find_map(|one| one.denial.lock().clone())
+    }
+
     /// All objects of a type.
     pub fn get<K: Object>(&self) -> Informer<K> {
         self.select(Selection::default())

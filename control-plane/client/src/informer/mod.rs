@@ -20,7 +20,7 @@ mod term;
 mod tests;
 
 use std::{
-    any::Any,
+    any::{Any, TypeId},
     collections::BTreeSet,
     fmt,
     marker::PhantomData,
@@ -30,7 +30,7 @@ use std::{
     },
 };
 
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use k8s_openapi::{ClusterResourceScope, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, de::DeserializeOwned};
 use tokio::sync::{Notify, watch};
@@ -41,7 +41,7 @@ use self::{
     store::{AnyChange, Store, Stored},
     term::Barrier,
 };
-use crate::{isolation::isolated, typed::Object};
+use crate::{isolation::isolated, refs, typed::Object};
 
 /// Names an object of a known resource.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -148,6 +148,21 @@ impl<K: Cached> Change<K> {
     pub fn key(&self) -> ObjectKey {
         ObjectKey::of(self.object().meta())
     }
+
+    /// The keys of the object's controlling owner before and after the change, if it is of kind `O`. Other owner references are
+    /// ignored, so one object cannot fill a queue (invariant C5).
+    pub fn owners<O: Object>(&self) -> Vec<ObjectKey> {
+        let is_cluster_scoped = TypeId::of::<O::Scope>() == TypeId::of::<ClusterResourceScope>();
+        let namespace = self.object().meta().namespace.as_deref().filter(|_| !is_cluster_scoped);
+        let (kind, states) = (O::kind(&()), self.old.as_deref().into_iter().chain(self.new.as_deref()));
+        let mut keys: Vec<ObjectKey> = states
+            .filter_map(|state| refs::controller_of(state.meta()))
+            .filter(|owner| owner.kind == kind)
+            .map(|owner| ObjectKey::new(namespace.unwrap_or(""), &owner.name))
+            .collect();
+        keys.dedup();
+        keys
+    }
 }
 
 type Handler<C> = Box<dyn Fn(&C) + Send + Sync>;
@@ -178,6 +193,8 @@ struct Shared {
     synced: watch::Sender<bool>,
     barrier: Barrier,
     is_usually_absent: AtomicBool,
+    /// The server's message while it forbids the list or the watch.
+    denial: Mutex<Option<String>>,
     /// Ends this informer alone.
     stop: CancellationToken,
 }

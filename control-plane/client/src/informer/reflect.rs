@@ -76,6 +76,9 @@ impl Reflector {
             };
             if is_absent(&status) {
                 self.informer.mark_absent();
+                *self.informer.denial.lock() = None;
+            } else if status.is(Reason::Forbidden) {
+                *self.informer.denial.lock() = Some(status.message.clone());
             }
             if needs_list(&status) {
                 debug!(%resource, "the watch expired; listing again");
@@ -83,7 +86,9 @@ impl Reflector {
             }
             failures += 1;
             // The first failure is usual: servers restart, watches end. Many in a row are worth a line.
-            if failures == 5 {
+            if failures == 5 && status.is(Reason::Forbidden) {
+                warn!(%resource, error = %status, "an informer lacks a permission; still trying");
+            } else if failures == 5 {
                 info!(%resource, error = %status, "cannot follow the resource; still trying");
             }
             let is_usually_absent = self.informer.is_usually_absent.load(Ordering::Relaxed);
@@ -104,6 +109,7 @@ impl Reflector {
         };
         if let Some(period) = self.poll_period {
             *position = None;
+            *self.informer.denial.lock() = None;
             tokio::time::sleep(period).await;
             return Ok(());
         }
@@ -117,7 +123,10 @@ impl Reflector {
         };
         let mut events = self.informer.until_behind(self.objects.watch(&self.scope, &options).await?);
         while let Some(event) = events.next().await {
-            if let Some(seen) = self.take(event?) {
+            let event = event?;
+            // Over gRPC a forbidden watch opens too, and then fails. An allowed one begins with a bookmark.
+            *self.informer.denial.lock() = None;
+            if let Some(seen) = self.take(event) {
                 *position = Some(seen);
                 *failures = 0;
             }

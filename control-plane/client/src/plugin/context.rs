@@ -13,13 +13,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tonic::transport::Channel;
 
 use super::{Connection, PluginError, monitor::Report};
-use crate::{
-    Client, Informers, Queue,
-    driver::{self, Reconcile},
-    error::chain,
-    events::Recorder,
-    limits,
-};
+use crate::{Client, Informers, error::chain, events::Recorder};
 
 /// What a plugin is given for one run. Cheap to clone.
 ///
@@ -135,26 +129,6 @@ impl Context {
         recorder
     }
 
-    /// Reconciles the keys of the queue with [`limits::WORKERS`] workers, once every informer asked for before this call has synced.
-    pub fn drive<R: Reconcile>(&self, name: &'static str, controller: R, queue: Queue<R::Key>) {
-        self.drive_with(limits::WORKERS, name, controller, queue);
-    }
-
-    /// The same with another number of workers.
-    pub fn drive_with<R: Reconcile>(
-        &self,
-        workers: usize,
-        name: &'static str,
-        controller: R,
-        queue: Queue<R::Key>,
-    ) {
-        let (failed, sampled) = (queue.clone(), queue.clone());
-        self.run.report.queues.lock().push((name, Box::new(move || sampled.sample())));
-        let controller: Arc<dyn Reconcile<Key = R::Key>> = Arc::new(controller);
-        let work = driver::run(name, controller, queue, workers, self.shutdown.clone());
-        self.spawn_driver(Box::pin(work), Box::new(move || failed.retry_now()));
-    }
-
     /// Calls something again and again with this pause, once every informer asked for before this call has synced.
     pub fn every<F, Fut>(&self, period: Duration, mut call: F)
     where
@@ -184,7 +158,7 @@ impl Context {
         *self.run.report.health.lock() = health;
     }
 
-    fn spawn_driver(&self, work: BoxFuture<'static, ()>, retry_now: Box<dyn Fn() + Send>) {
+    pub(super) fn spawn_driver(&self, work: BoxFuture<'static, ()>, retry_now: Box<dyn Fn() + Send>) {
         // An outage lets back-offs grow to a minute, which must not outlast it.
         let recovered = self.recovered.clone();
         self.spawn(async move {

@@ -12,7 +12,9 @@
 //! ```
 
 mod context;
+mod controller;
 mod grant;
+mod member;
 mod monitor;
 mod rights;
 mod supervisor;
@@ -26,6 +28,7 @@ use async_trait::async_trait;
 
 pub use self::{
     context::Context,
+    controller::Controller,
     monitor::Monitor,
     rights::Rights,
     supervisor::{Connection, Supervisor, SupervisorError},
@@ -85,7 +88,8 @@ pub trait Plugin: Send + Sync + 'static {
     /// The context has ended already: it starts no task, keeps no handler, and its writes are refused.
     fn warm_up(&self, _context: &Context) {}
 
-    /// Called once per term of leadership, and again after a back-off if it fails, panics, or one of its tasks panics.
+    /// Called once per term of leadership, and again after a back-off if it fails, panics, or one of its tasks panics. An elected
+    /// plugin that [keeps failing](crate::limits::RESIGN_FAILURES) gives up its Lease.
     ///
     /// It may return `Ok` at once: the tasks that it has spawned go on until `context.shutdown` is cancelled. After that it has
     /// [`STEP_DOWN_TIMEOUT`](crate::limits::STEP_DOWN_TIMEOUT) to return, and it must be safe to drop at any await.

@@ -1,6 +1,6 @@
 //! Health and metrics of the plugins of a supervisor.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, fmt::Debug, sync::Arc};
 
 use api::Health;
 use parking_lot::Mutex;
@@ -10,7 +10,10 @@ use prometheus_client::{
     registry::Registry,
 };
 
-use crate::metrics::{self, QueueSample};
+use crate::{
+    Informers, limits,
+    metrics::{self, QueueSample},
+};
 
 type Sampler = Box<dyn Fn() -> QueueSample + Send>;
 type Labels = [(&'static str, String); 1];
@@ -25,9 +28,26 @@ pub struct Monitor {
 #[derive(Default)]
 pub(super) struct State {
     pub(super) restarts: Counter,
-    /// Why its last run ended, until the next one begins.
+    /// Why it is not running: its last run failed, or it is forbidden to acquire its Lease.
     pub(super) failure: Mutex<Option<String>>,
     pub(super) current: Mutex<Option<Arc<Report>>>,
+    /// The informers of the current run.
+    pub(super) informers: Mutex<Option<Informers>>,
+}
+
+impl State {
+    fn health(&self) -> Health {
+        let report = self.current.lock().clone();
+        let failure = self.failure.lock().clone();
+        let problem = failure
+            .or_else(|| self.informers.lock().as_ref()?.denial())
+            .or_else(|| report.as_ref()?.denials.lock().values().next().cloned());
+        match (problem, report) {
+            (Some(problem), _) => Health::Unhealthy(problem),
+            (None, Some(report)) => report.health.lock().clone(),
+            (None, None) => Health::Healthy,
+        }
+    }
 }
 
 /// What one run says of itself.
@@ -38,6 +58,8 @@ pub(super) struct Report {
     pub(super) standard_metrics: Mutex<Registry>,
     /// By the name of their controller.
     pub(super) queues: Mutex<Vec<(&'static str, Sampler)>>,
+    /// The authorizer's messages, by controller and key.
+    denials: Mutex<BTreeMap<(&'static str, String), String>>,
 }
 
 impl Report {
@@ -50,22 +72,28 @@ impl Report {
             metrics: Mutex::new(Registry::with_prefix(prefix)),
             standard_metrics: Mutex::default(),
             queues: Mutex::default(),
+            denials: Mutex::default(),
+        }
+    }
+
+    /// Records whether the latest pass over a key failed for lack of a permission.
+    pub(super) fn record_pass(&self, controller: &'static str, key: &dyn Debug, denial: Option<&str>) {
+        let mut denials = self.denials.lock();
+        if denials.is_empty() && denial.is_none() {
+            return;
+        }
+        let key = (controller, format!("{key:?}"));
+        denials.remove(&key);
+        if let Some(denial) = denial.filter(|_| denials.len() < limits::DENIED_KEYS_MAX) {
+            denials.insert(key, denial.to_owned());
         }
     }
 }
 
 impl Monitor {
-    /// The health of each plugin, by name. A standby is healthy; a plugin that waits for its restart is not.
+    /// The health of each plugin, by name. A standby is healthy; a plugin that waits for its restart or lacks a permission is not.
     pub fn health(&self) -> Vec<(String, Health)> {
-        let health = |state: &State| {
-            let (failure, report) = (state.failure.lock().clone(), state.current.lock().clone());
-            match (failure, report) {
-                (Some(failure), _) => Health::Unhealthy(failure),
-                (None, Some(report)) => report.health.lock().clone(),
-                (None, None) => Health::Healthy,
-            }
-        };
-        self.all().into_iter().map(|(name, state)| (name, health(&state))).collect()
+        self.all().into_iter().map(|(name, state)| (name, state.health())).collect()
     }
 
     /// Appends, in Prometheus' text format, which plugins run here, how often they were restarted, and their own metrics.

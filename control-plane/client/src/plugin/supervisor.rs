@@ -8,8 +8,9 @@ use std::{
 
 use api::objects::Objects;
 use async_recursion::async_recursion as boxed;
-use futures::{FutureExt as _, future::BoxFuture};
-use tokio::{runtime::Handle, task::JoinSet, time::Instant};
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use tokio::{runtime::Handle, task::JoinSet};
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 use tracing::{error, warn};
@@ -17,11 +18,10 @@ use tracing::{error, warn};
 use super::{
     Context, Identity, Leadership, Monitor, Plugin, PluginError, Rights,
     grant::{self, Grant, Granter},
-    monitor::State,
+    member::Member,
 };
 use crate::{
     Client, Informers,
-    backoff::Backoff,
     election::{self, Elector, Liveness},
     grpc::Remote,
     isolation::isolated,
@@ -259,7 +259,8 @@ impl Supervisor {
                 }),
                 state: self.monitor.state(plugin.name()),
                 manager: name.clone(),
-                is_elected: *leadership != Leadership::None,
+                leadership: leadership.clone(),
+                resigned_at: Mutex::default(),
                 plugin,
             }));
         }
@@ -350,12 +351,25 @@ impl Unit {
             };
             shutdown.run_until_cancelled(in_force).await;
         }
+        let unit = self.clone();
         let resources = election::Resources {
+            on_access: Some(Arc::new(move |denial: Option<String>| unit.report_lease_access(denial))),
             objects: Some(objects),
             runtime: Some(renewals),
             liveness: self.liveness.clone(),
         };
         Elector::new(context, options, resources).run(move |term| self.clone().lead(term)).await;
+    }
+
+    /// Sets the health of the members between terms.
+    fn report_lease_access(&self, denial: Option<String>) {
+        let mut has_changed = false;
+        for member in &self.members {
+            has_changed |= std::mem::replace(&mut *member.state.failure.lock(), denial.clone()) != denial;
+        }
+        if let Some(error) = denial.filter(|_| has_changed) {
+            warn!(lease = self.name, error, "a plugin lacks permission to acquire its Lease");
+        }
     }
 
     /// Runs the members until the term ends.
@@ -381,100 +395,5 @@ impl Unit {
             }
             while members.join_next().await.is_some() {}
         })
-    }
-}
-
-/// One plugin.
-struct Member {
-    plugin: Arc<dyn Plugin>,
-    grant: Arc<Grant>,
-    connection: Connection,
-    /// The field manager of its writes.
-    manager: String,
-    is_elected: bool,
-    state: Arc<State>,
-}
-
-impl Member {
-    /// Runs the plugin until the term ends. `tried` is cancelled when its rights have been written, or could not be.
-    async fn supervise(self: Arc<Self>, term: Context, tried: Option<CancellationToken>) {
-        if let Some(tried) = tried {
-            let in_force = async {
-                tried.cancelled().await;
-                grant::wait_in_force(&self.connection.objects, &self.grant).await;
-            };
-            term.shutdown.run_until_cancelled(in_force).await;
-        }
-        let backoff = Backoff { first: limits::RESTART_FIRST, max: limits::RESTART_MAX };
-        let mut failures = 0u32;
-        while !term.shutdown.is_cancelled() {
-            let began = Instant::now();
-            let context = self.context(&term);
-            let informers = context.informers.clone();
-            let Some(failure) = self.run_once(&term, context).await else { break };
-            failures = if began.elapsed() > limits::RESTART_MAX { 1 } else { failures.saturating_add(1) };
-            let pause = backoff.jittered(failures);
-            error!(
-                plugin = self.plugin.name(),
-                error = failure,
-                ?pause,
-                "a plugin failed and will be restarted"
-            );
-            self.state.restarts.inc();
-            term.informers.drop_ended_handlers();
-            term.shutdown.run_until_cancelled(tokio::time::sleep(pause)).await;
-            // The next run knows nothing of this one's writes. On a cache that lacks them it would create the same pods again.
-            let catch_up = async {
-                while let Err(error) = informers.catch_up().await {
-                    warn!(plugin = self.plugin.name(), %error, "cannot restart a plugin until the API answers");
-                    tokio::time::sleep(pause).await;
-                }
-            };
-            if self.is_elected {
-                term.shutdown.run_until_cancelled(catch_up).await;
-            }
-            *self.state.failure.lock() = None;
-        }
-    }
-
-    /// Returns why the run failed, or nothing if the term has ended.
-    async fn run_once(&self, term: &Context, context: Context) -> Option<String> {
-        assert_eq!(context.fence().is_some(), self.is_elected, "C4: an elected plugin writes under a fence");
-        let (run, shutdown) = (context.run.clone(), context.shutdown.clone());
-        let _abort = (shutdown.clone().drop_guard(), run.aborted.clone().drop_guard());
-        let _running = Running(&self.state);
-        *self.state.current.lock() = Some(run.report.clone());
-        let (plugin, own) = (self.plugin.clone(), context.clone());
-        context.spawn_task(async move { plugin.run(own).await }.boxed());
-        let mut failed = run.failure.subscribe();
-        let failed = async move {
-            // The sender lives as long as `run`.
-            let _ = failed.wait_for(|failure| failure.is_some()).await;
-        };
-        shutdown.run_until_cancelled(failed).await;
-        let failure = run.failure.borrow().clone();
-        // A plugin that cancels its own token would otherwise be gone for the rest of the term.
-        let failure = failure.unwrap_or_else(|| "cancelled its own shutdown token".to_owned());
-        let failure = (!term.shutdown.is_cancelled()).then_some(failure);
-        self.state.failure.lock().clone_from(&failure);
-        shutdown.cancel();
-        run.tasks.close();
-        if tokio::time::timeout(limits::STEP_DOWN_TIMEOUT, run.tasks.wait()).await.is_err() {
-            warn!(plugin = self.plugin.name(), "a plugin did not end in time and was stopped");
-        }
-        failure
-    }
-
-    fn context(&self, term: &Context) -> Context {
-        term.for_run(self.plugin.name(), &self.manager, &self.connection)
-    }
-}
-
-/// Removes the health and the metrics of a run, however it ends.
-struct Running<'a>(&'a State);
-
-impl Drop for Running<'_> {
-    fn drop(&mut self) {
-        *self.0.current.lock() = None;
     }
 }

@@ -1,13 +1,13 @@
 use std::{sync::Arc, time::Duration};
 
 use api::{
-    Health,
+    Health, Reason, Status,
     objects::{Fence, Objects as _, Target, WriteOptions},
 };
 use async_trait::async_trait;
 use k8s_openapi::api::{
     coordination::v1::Lease,
-    core::v1::{ConfigMap, Pod, Secret},
+    core::v1::{ConfigMap, Node, Pod, Secret},
     rbac::v1::{ClusterRole, Role, RoleBinding},
 };
 use parking_lot::Mutex;
@@ -21,7 +21,14 @@ use super::{
     SupervisorError,
     grant::{Grant, Granter},
 };
-use crate::{Client, fake};
+use crate::{
+    Client, ObjectKey,
+    driver::After,
+    fake,
+    finalizer::{self, Cleanup},
+    refs,
+    typed::Deletion,
+};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -31,6 +38,8 @@ struct Probe {
     name: &'static str,
     leadership: Leadership,
     is_flaky: bool,
+    /// Every run fails.
+    is_broken: bool,
     runs: Arc<Mutex<Vec<Context>>>,
     /// The task and the handler of each run hold a clone.
     held: Arc<Held>,
@@ -41,7 +50,14 @@ struct Held(Arc<()>);
 
 impl Probe {
     fn new(name: &'static str, leadership: Leadership) -> Self {
-        Self { name, leadership, is_flaky: false, runs: Arc::default(), held: Arc::default() }
+        Self {
+            name,
+            leadership,
+            is_flaky: false,
+            is_broken: false,
+            runs: Arc::default(),
+            held: Arc::default(),
+        }
     }
 
     fn runs(&self) -> usize {
@@ -81,6 +97,7 @@ impl Plugin for Probe {
             (true, 1) => return Err("no".into()),
             (true, 2) => panic!("a bug"),
             (true, 3) => context.spawn(async { panic!("a bug in a task") }),
+            _ if self.is_broken => return Err("no disk".into()),
             _ => {}
         }
         Ok(())
@@ -175,6 +192,124 @@ async fn a_standby_restores_the_right_to_the_lease() {
     sleep(2 * MINUTE).await;
     assert_eq!(probe.runs(), 0);
     client.get::<RoleBinding>("kube-system", NAME).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_plugin_that_keeps_failing_hands_its_lease_to_a_standby() {
+    for leadership in [Leadership::Elected, Leadership::Group("group".into())] {
+        let (objects, standby) = (fake::Objects::new(), Probe::new("one", leadership.clone()));
+        let broken = Probe { is_broken: true, ..Probe::new("one", leadership) };
+        let (monitor, _) = start(&objects, &[&broken]);
+        sleep(Duration::from_secs(1)).await;
+        let (_, successor) = start(&objects, &[&standby]);
+        sleep(MINUTE).await;
+        assert_eq!((broken.runs(), standby.runs()), (5, 1));
+        assert_eq!(monitor.health()[0].1, Health::Healthy);
+        successor.cancel();
+        sleep(MINUTE).await;
+        assert!(broken.runs() > 10, "without a standby it keeps trying");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failing_member_rarely_interrupts_its_group() {
+    let group = Leadership::Group("group".into());
+    let broken = Probe { is_broken: true, ..Probe::new("broken", group.clone()) };
+    let steady = Probe::new("steady", group);
+    start(&fake::Objects::new(), &[&broken, &steady]);
+    sleep(9 * MINUTE).await;
+    assert_eq!((steady.runs(), steady.holders()), (2, 2));
+}
+
+/// Asserts that the only plugin is unhealthy for this reason, or healthy, after all retries have had their turn.
+async fn assert_problem(monitor: &Monitor, reason: Option<&str>) {
+    sleep(2 * MINUTE).await;
+    match (monitor.health().remove(0).1, reason) {
+        (Health::Unhealthy(actual), Some(reason)) => assert!(actual.contains(reason), "{actual}"),
+        other => assert_eq!(other, (Health::Healthy, None)),
+    }
+}
+
+fn config_map(name: &str) -> ConfigMap {
+    serde_json::from_value(json!({"metadata": {"name": name, "namespace": "ns"}})).unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_plugin_names_a_missing_permission_until_it_is_granted() {
+    let (objects, probe) = (fake::Objects::new(), Probe::new("one", Leadership::Elected));
+    let forbid_writes = |count: u32, why: &str| {
+        objects.fail_writes(count, Status::failure(Reason::Forbidden, format!("it is forbidden: {why}")));
+    };
+    forbid_writes(u32::MAX, r#"User "one" cannot create resource "leases""#);
+    objects.forbid_watches(true);
+    let (monitor, _) = start(&objects, &[&probe]);
+    assert_problem(&monitor, Some(r#"cannot create resource "leases""#)).await;
+    forbid_writes(1, "for the last time");
+    assert_problem(&monitor, Some("configmaps is forbidden")).await;
+    objects.forbid_watches(false);
+    assert_problem(&monitor, None).await;
+
+    let context = probe.runs.lock()[0].clone();
+    context.client.create(&config_map("a")).await.unwrap();
+    forbid_writes(u32::MAX, "exceeded quota");
+    let controller = context.controller("deleter").reconciles(&context.informers.get::<ConfigMap>());
+    controller.run_fn(|_, context| async move {
+        context.client.delete::<ConfigMap>("ns", "a", &Deletion::default()).await.map(|()| After::Change)
+    });
+    assert_problem(&monitor, None).await;
+    forbid_writes(u32::MAX, r#"User "one" cannot delete resource "configmaps""#);
+    assert_problem(&monitor, Some(r#"cannot delete resource "configmaps""#)).await;
+    forbid_writes(1, "for the last time");
+    assert_problem(&monitor, None).await;
+    assert_eq!(probe.runs(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_child_triggers_its_namespaced_or_cluster_scoped_owner() {
+    async fn check<O: crate::Object>(owner: O) {
+        let context = Context::new(Arc::new(fake::Objects::new()), "test", CancellationToken::new());
+        let owner = context.client.create(&owner).await.unwrap();
+        let passes = Arc::new(Mutex::new(Vec::new()));
+        let recorded = passes.clone();
+        let controller = context.controller("owner").reconciles(&context.informers.get::<O>());
+        controller.owns(&context.informers.get::<ConfigMap>()).run_fn(move |owner, _| {
+            recorded.lock().push(ObjectKey::of(owner.metadata()));
+            async { Ok(After::Change) }
+        });
+        sleep(MINUTE).await;
+        let mut child = config_map("child");
+        child.metadata.owner_references = Some(vec![refs::controller_reference(&owner)]);
+        context.client.create(&child).await.unwrap();
+        sleep(MINUTE).await;
+        context.client.delete::<ConfigMap>("ns", "child", &Deletion::default()).await.unwrap();
+        sleep(MINUTE).await;
+        // An owner that is not the controller is not triggered.
+        child.metadata.owner_references.as_mut().unwrap()[0].controller = None;
+        context.client.create(&child).await.unwrap();
+        sleep(MINUTE).await;
+        assert_eq!(*passes.lock(), vec![ObjectKey::of(owner.metadata()); 3]);
+    }
+    check(Secret { metadata: config_map("owner").metadata, ..Secret::default() }).await;
+    check::<Node>(serde_json::from_value(json!({"metadata": {"name": "owner"}})).unwrap()).await;
+}
+
+#[tokio::test]
+async fn a_finalizer_is_stored_before_apply_and_removed_after_cleanup() {
+    const APPLIED: After = After::Delay(Duration::from_secs(1));
+    async fn pass(client: &Client, cleanup: Cleanup) -> After {
+        let map = client.get::<ConfigMap>("ns", "a").await.unwrap();
+        finalizer::run(client, &map, "example.com/f", async { Ok(APPLIED) }, async { Ok(cleanup) })
+            .await
+            .unwrap()
+    }
+    let client = Client::new(Arc::new(fake::Objects::new()));
+    client.create(&config_map("a")).await.unwrap();
+    assert_eq!(pass(&client, Cleanup::Done).await, After::Change);
+    assert_eq!(pass(&client, Cleanup::Done).await, APPLIED);
+    client.delete::<ConfigMap>("ns", "a", &Deletion::default()).await.unwrap();
+    assert_eq!(pass(&client, Cleanup::Pending(After::Delay(MINUTE))).await, After::Delay(MINUTE));
+    assert_eq!(pass(&client, Cleanup::Done).await, After::Change);
+    assert!(client.find::<ConfigMap>("ns", "a").await.unwrap().is_none());
 }
 
 #[test]

@@ -96,7 +96,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
     });
     controller.attachments.add_index(BY_NODE, |attachment| vec![attachment.spec.node_name.clone()]);
     listen(&controller, &queue);
-    context.drive("attachdetach", controller, queue);
+    context.controller_with_queue("attachdetach", queue).run(controller);
 }
 
 /// Puts the volumes that a change concerns into the queue.

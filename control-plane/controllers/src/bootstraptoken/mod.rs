@@ -7,8 +7,8 @@ mod plan;
 use api::bootstrap_token::{NAMESPACE, SECRET_TYPE};
 use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Informer, ObjectKey, Queue, Rights, clock,
-    driver::{After, Reconcile, after, enqueue, enqueue_changes},
+    Client, Context, Error, Informer, ObjectKey, Rights, clock,
+    driver::{After, Reconcile, after},
     informer::Selection,
 };
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
@@ -28,11 +28,6 @@ struct Signer {
     client: Client,
     tokens: Informer<Secret>,
     published: Informer<ConfigMap>,
-}
-
-struct Cleaner {
-    client: Client,
-    tokens: Informer<Secret>,
 }
 
 pub(crate) fn signer_rights() -> Rights {
@@ -55,10 +50,11 @@ pub(crate) fn start_signer(context: &Context, _: &Options) {
             .informers
             .select(within(PUBLIC_NAMESPACE, format!("metadata.name={CLUSTER_INFO}"))),
     };
-    let queue = Queue::default();
-    enqueue(&signer.tokens, &queue, |_| vec![ObjectKey::new(PUBLIC_NAMESPACE, CLUSTER_INFO)]);
-    enqueue_changes(&signer.published, &queue);
-    context.drive("bootstrapsigner", signer, queue);
+    context
+        .controller("bootstrapsigner")
+        .reconciles(&signer.published)
+        .watches(&signer.tokens, |_| vec![ObjectKey::new(PUBLIC_NAMESPACE, CLUSTER_INFO)])
+        .run(signer);
 }
 
 pub(crate) fn cleaner_rights() -> Rights {
@@ -69,9 +65,14 @@ pub(crate) fn cleaner_rights() -> Rights {
 }
 
 pub(crate) fn start_cleaner(context: &Context, _: &Options) {
-    let (tokens, queue) = (tokens(context), Queue::default());
-    enqueue_changes(&tokens, &queue);
-    context.drive("tokencleaner", Cleaner { client: context.client.clone(), tokens }, queue);
+    context.controller("tokencleaner").reconciles(&tokens(context)).run_fn(|token, context| async move {
+        let tokens = [token];
+        let plan = Plan::new(&tokens, None, clock::now());
+        for token in plan.expired {
+            if_found(delete_seen(&context.client, token).await)?;
+        }
+        Ok(plan.next_expiration.map_or(After::Change, after))
+    });
 }
 
 fn tokens(context: &Context) -> Informer<Secret> {
@@ -91,20 +92,6 @@ impl Reconcile for Signer {
         let plan = Plan::new(&tokens, published.as_ref().and_then(|map| map.data.as_ref()), clock::now());
         if let Some(published) = published.filter(|_| !plan.signatures.is_empty()) {
             self.client.merge_seen(&*published, json!({"data": plan.signatures})).await?;
-        }
-        Ok(plan.next_expiration.map_or(After::Change, after))
-    }
-}
-
-#[async_trait]
-impl Reconcile for Cleaner {
-    type Key = ObjectKey;
-
-    async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
-        let tokens = Vec::from_iter(self.tokens.get(key));
-        let plan = Plan::new(&tokens, None, clock::now());
-        for token in plan.expired {
-            if_found(delete_seen(&self.client, token).await)?;
         }
         Ok(plan.next_expiration.map_or(After::Change, after))
     }

@@ -13,8 +13,8 @@ pub(crate) mod trust_bundle;
 use api::certificates::SigningRequest;
 use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Informer, ObjectKey, Queue, Rights, clock,
-    driver::{After, Reconcile, after, enqueue_changes},
+    Client, Context, Error, Informer, ObjectKey, Rights, clock,
+    driver::{After, Reconcile, after},
     refs,
 };
 use jiff::Timestamp;
@@ -114,9 +114,7 @@ fn start_as(role: Role, name: &'static str, context: &Context, options: &Options
         pod_ranges: options.cluster_cidrs.clone(),
         claiming: tokio::sync::Semaphore::new(1),
     };
-    let queue = Queue::default();
-    enqueue_changes(&controller.requests, &queue);
-    context.drive(name, controller, queue);
+    context.controller(name).reconciles(&controller.requests).run(controller);
 }
 
 #[async_trait]

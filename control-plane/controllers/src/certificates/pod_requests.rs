@@ -2,8 +2,8 @@
 
 use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Informer, ObjectKey, Queue, Rights, clock,
-    driver::{After, Reconcile, after, enqueue_changes},
+    Client, Context, Error, Informer, ObjectKey, Rights, clock,
+    driver::{After, Reconcile, after},
     informer::PartialObject,
     typed::{Deletion, resource_of},
 };
@@ -28,13 +28,10 @@ pub(crate) fn rights() -> Rights {
 pub(crate) fn start(context: &Context, _: &Options) {
     when_served::<PodCertificateRequest>(context, |context| {
         let requests = context.informers.partial(&resource_of::<PodCertificateRequest>());
-        let queue = Queue::default();
-        enqueue_changes(&requests, &queue);
-        context.drive(
-            "podcertificaterequest-cleaner",
-            Cleaner { client: context.client.clone(), requests },
-            queue,
-        );
+        context
+            .controller("podcertificaterequest-cleaner")
+            .reconciles(&requests)
+            .run(Cleaner { client: context.client.clone(), requests });
     });
 }
 

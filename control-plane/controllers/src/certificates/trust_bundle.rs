@@ -4,7 +4,7 @@ use async_trait::async_trait;
 use aws_lc_rs::digest::{SHA256, digest};
 use client::{
     Client, Context, Error, Informer, ObjectKey, Queue, Rights,
-    driver::{After, Reconcile, enqueue},
+    driver::{After, Reconcile},
     informer::Selection,
     refs,
 };
@@ -43,9 +43,12 @@ pub(crate) fn start(context: &Context, options: &Options) {
     when_served::<ClusterTrustBundle>(context, move |context| {
         let selection = Selection::of_fields(&format!("spec.signerName={SIGNER}"));
         let bundles = context.informers.select::<ClusterTrustBundle>(selection);
-        enqueue(&bundles, &queue, move |_| vec![key()]);
         let publisher = Publisher { client: context.client.clone(), bundles, ca };
-        context.drive_with(1, "clustertrustbundle-publisher", publisher, queue);
+        context
+            .controller_with_queue("clustertrustbundle-publisher", queue)
+            .watches(&publisher.bundles, move |_| vec![key()])
+            .workers(1)
+            .run(publisher);
     });
 }
 

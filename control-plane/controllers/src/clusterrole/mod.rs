@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Informer, ObjectKey, Queue, Rights,
-    driver::{After, Reconcile, enqueue},
+    Client, Context, Error, Informer, ObjectKey, Rights,
+    driver::{After, Reconcile},
     labels, refs,
 };
 use k8s_openapi::api::rbac::v1::{ClusterRole, PolicyRule};
@@ -33,17 +33,19 @@ pub(crate) fn rights() -> Rights {
 
 pub(crate) fn start(context: &Context, _: &Options) {
     let roles = context.informers.get::<ClusterRole>();
-    let queue = Queue::default();
-    enqueue(&roles, &queue, {
-        let roles = roles.clone();
-        // Any role may be collected by any other one, and there are few that collect.
-        move |change| {
-            let all = roles.list();
-            let others = all.iter().filter(|role| collects(role)).map(|role| ObjectKey::of(&role.metadata));
-            others.chain([change.key()]).collect()
-        }
-    });
-    context.drive("clusterrole", Controller { client: context.client.clone(), roles }, queue);
+    context
+        .controller("clusterrole")
+        .watches(&roles, {
+            let roles = roles.clone();
+            // Any role may be collected by any other one, and there are few that collect.
+            move |change| {
+                let all = roles.list();
+                let others =
+                    all.iter().filter(|role| collects(role)).map(|role| ObjectKey::of(&role.metadata));
+                others.chain([change.key()]).collect()
+            }
+        })
+        .run(Controller { client: context.client.clone(), roles });
 }
 
 fn collects(role: &ClusterRole) -> bool {

@@ -8,8 +8,8 @@ mod plan;
 
 use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Informer, ObjectKey, Queue, Rights, Written, clock,
-    driver::{After, Reconcile, enqueue, enqueue_changes, owners},
+    Client, Context, Error, Informer, ObjectKey, Rights, Written, clock,
+    driver::{After, Reconcile},
     events::Recorder,
     refs,
 };
@@ -43,10 +43,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
         written: Written::default(),
         created: Written::default(),
     };
-    let queue = Queue::default();
-    enqueue_changes(&controller.crons, &queue);
-    enqueue(&controller.jobs, &queue, |change| owners(change, "CronJob"));
-    context.drive("cronjob", controller, queue);
+    context.controller("cronjob").reconciles(&controller.crons).owns(&controller.jobs).run(controller);
 }
 
 #[async_trait]

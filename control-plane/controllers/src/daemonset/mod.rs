@@ -12,7 +12,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use async_trait::async_trait;
 use client::{
     Client, Context, Error, Informer, ObjectKey, Queue, Rights,
-    driver::{After, Reconcile, enqueue, owners},
+    driver::{After, Reconcile},
     labels, refs,
 };
 use k8s_openapi::api::{
@@ -83,28 +83,30 @@ pub(crate) fn start(context: &Context, _: &Options) {
                     survey.reopen(plan::node_of(pod));
                 }
             }
-            concerned("DaemonSet", &sets, change, |set, l| selects(Some(&set.spec.selector), l))
+            concerned::<DaemonSet, _>(&sets, change, |set, l| selects(Some(&set.spec.selector), l))
         }
     });
-    enqueue(&controller.revisions, &queue, |change| owners(change, "DaemonSet"));
-    enqueue(&controller.nodes, &queue, {
-        let surveys = controller.surveys.clone();
-        move |change| {
-            // Heartbeats change nothing that a DaemonSet looks at.
-            let [old, new] = [&change.old, &change.new].map(|node| {
-                let node = node.as_deref()?;
-                Some((&node.metadata.labels, node.spec.as_ref().and_then(|s| s.taints.as_ref())))
-            });
-            if old == new {
-                return Vec::new();
+    context
+        .controller_with_queue("daemonset", queue)
+        .watches(&controller.revisions, |change| change.owners::<DaemonSet>())
+        .watches(&controller.nodes, {
+            let surveys = controller.surveys.clone();
+            move |change| {
+                // Heartbeats change nothing that a DaemonSet looks at.
+                let [old, new] = [&change.old, &change.new].map(|node| {
+                    let node = node.as_deref()?;
+                    Some((&node.metadata.labels, node.spec.as_ref().and_then(|s| s.taints.as_ref())))
+                });
+                if old == new {
+                    return Vec::new();
+                }
+                // A DaemonSet without a survey has yet to look at all nodes.
+                let mut surveys = surveys.lock();
+                surveys.values_mut().for_each(|survey| survey.reopen(refs::name(&**change.object())));
+                surveys.keys().cloned().collect()
             }
-            // A DaemonSet without a survey has yet to look at all nodes.
-            let mut surveys = surveys.lock();
-            surveys.values_mut().for_each(|survey| survey.reopen(refs::name(&**change.object())));
-            surveys.keys().cloned().collect()
-        }
-    });
-    context.drive("daemonset", controller, queue);
+        })
+        .run(controller);
 }
 
 /// The DaemonSet that controls a pod.

@@ -24,7 +24,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use client::{
     Client, Context, Error, Informer, ObjectKey, Queue, Rights, clock,
-    driver::{After, Reconcile, enqueue, enqueue_changes, owners},
+    driver::{After, Reconcile},
     events::Recorder,
     informer::Change,
     labels, refs,
@@ -75,16 +75,18 @@ pub(crate) fn start(context: &Context, _: &Options) {
         orphan(set).map(entries).unwrap_or_default()
     });
     let queue = Queue::default();
-    enqueue_changes(&controller.deployments, &queue);
-    enqueue(&controller.sets, &queue, {
-        let deployments = controller.deployments.clone();
-        move |change| concerned(&deployments, change)
-    });
     enqueue_pods(&controller.pods, &queue, {
         let sets = controller.sets.clone();
         move |change| ended_pod(&sets, change)
     });
-    context.drive("deployment", controller, queue);
+    context
+        .controller_with_queue("deployment", queue)
+        .reconciles(&controller.deployments)
+        .watches(&controller.sets, {
+            let deployments = controller.deployments.clone();
+            move |change| concerned(&deployments, change)
+        })
+        .run(controller);
 }
 
 /// Owners of the ReplicaSet, or the Deployments that might adopt it.
@@ -92,7 +94,7 @@ fn concerned(
     deployments: &Informer<Packed<Deployment>>,
     change: &Change<Packed<ReplicaSet>>,
 ) -> Vec<ObjectKey> {
-    let mut keys = owners(change, "Deployment");
+    let mut keys = change.owners::<Deployment>();
     if let Some(set) = change.new.as_deref().and_then(orphan) {
         let candidates = deployments.in_namespace(refs::namespace(&set));
         let fitting = candidates.iter().filter(|d| d.may_select(set.metadata.labels.as_ref()));

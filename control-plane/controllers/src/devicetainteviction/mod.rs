@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Informer, ObjectKey, Queue, Rights, clock,
-    driver::{After, Reconcile, after, enqueue, enqueue_changes},
+    Client, Context, Error, Informer, ObjectKey, Rights, clock,
+    driver::{After, Reconcile, after},
     events::Recorder,
     refs,
 };
@@ -55,20 +55,22 @@ pub(crate) fn start(context: &Context, _: &Options) {
     };
     controller.claims.add_index(BY_POOL, pools_of);
     controller.slices.add_index(BY_POOL, |slice| vec![pool_of(slice)]);
-    let (queue, claims) = (Queue::default(), controller.claims.clone());
-    enqueue_changes(&controller.claims, &queue);
-    enqueue(&controller.slices, &queue, move |change| {
-        let affected = claims.by_index(BY_POOL, &pool_of(change.object()));
-        affected.iter().map(|claim| ObjectKey::of(&claim.metadata)).collect()
-    });
     let claims = controller.claims.clone();
-    enqueue(&controller.rules, &queue, move |change| {
-        let all = claims.list();
-        let affected = all.iter().filter(|claim| plan::selected(claim, change.object()).next().is_some());
-        affected.map(|claim| ObjectKey::of(&claim.metadata)).collect()
-    });
+    let all_claims = controller.claims.clone();
     status::start(context, &controller);
-    context.drive("device-taint-eviction", controller, queue);
+    context
+        .controller("device-taint-eviction")
+        .reconciles(&controller.claims)
+        .watches(&controller.slices, move |change| {
+            let affected = claims.by_index(BY_POOL, &pool_of(change.object()));
+            affected.iter().map(|claim| ObjectKey::of(&claim.metadata)).collect()
+        })
+        .watches(&controller.rules, move |change| {
+            let all = all_claims.list();
+            let affected = all.iter().filter(|claim| plan::selected(claim, change.object()).next().is_some());
+            affected.map(|claim| ObjectKey::of(&claim.metadata)).collect()
+        })
+        .run(controller);
 }
 
 fn pool_of(slice: &ResourceSlice) -> String {

@@ -8,7 +8,7 @@ use std::{
 use async_trait::async_trait;
 use client::{
     Client, Context, Error, Informer, ObjectKey, Queue, clock,
-    driver::{After, Reconcile, enqueue, enqueue_changes},
+    driver::{After, Reconcile},
     refs,
 };
 use k8s_openapi::{
@@ -71,15 +71,18 @@ pub(super) fn start(context: &Context, of: &Controller) {
         evictions: Arc::clone(&of.evictions),
     };
     let (queue, rules) = (of.evictions.queue.clone(), of.rules.clone());
-    enqueue_changes(&of.rules, &queue);
-    enqueue(&of.claims, &queue, move |change| {
-        let all = rules.list();
-        let affected = all
-            .iter()
-            .filter(|rule| plan::evicts(rule) && plan::selected(change.object(), rule).next().is_some());
-        affected.map(|rule| ObjectKey::of(&rule.metadata)).collect()
-    });
-    context.drive_with(1, "device-taint-rule-status", reporter, queue);
+    context
+        .controller_with_queue("device-taint-rule-status", queue)
+        .reconciles(&of.rules)
+        .watches(&of.claims, move |change| {
+            let all = rules.list();
+            let affected = all
+                .iter()
+                .filter(|rule| plan::evicts(rule) && plan::selected(change.object(), rule).next().is_some());
+            affected.map(|rule| ObjectKey::of(&rule.metadata)).collect()
+        })
+        .workers(1)
+        .run(reporter);
 }
 
 #[async_trait]

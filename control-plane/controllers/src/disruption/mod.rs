@@ -10,7 +10,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use async_trait::async_trait;
 use client::{
     Client, Context, Error, Informer, ObjectKey, Queue, Rights, clock,
-    driver::{After, Reconcile, enqueue, enqueue_changes},
+    driver::{After, Reconcile},
     informer::{Cached, Change},
     labels, refs,
 };
@@ -61,21 +61,23 @@ pub(crate) fn start(context: &Context, _: &Options) {
         label_index::selector_entry(refs::namespace(budget), required_labels(budget))
     });
     let queue = Queue::default();
-    enqueue_changes(&controller.budgets, &queue);
     enqueue_pods(&controller.pods, &queue, {
         let budgets = controller.budgets.clone();
         move |change| concerned(&budgets, change)
     });
-    // A change of size changes what a percentage means.
-    enqueue(&controller.deployments, &queue, {
-        let budgets = controller.budgets.clone();
-        move |change| resized(&budgets, change, |d: &Packed<Deployment>| d.replicas)
-    });
-    enqueue(&controller.stateful_sets, &queue, {
-        let budgets = controller.budgets.clone();
-        move |change| resized(&budgets, change, |s: &StatefulSet| s.spec.replicas)
-    });
-    context.drive("disruption", controller, queue);
+    context
+        .controller_with_queue("disruption", queue)
+        .reconciles(&controller.budgets)
+        // A change of size changes what a percentage means.
+        .watches(&controller.deployments, {
+            let budgets = controller.budgets.clone();
+            move |change| resized(&budgets, change, |d: &Packed<Deployment>| d.replicas)
+        })
+        .watches(&controller.stateful_sets, {
+            let budgets = controller.budgets.clone();
+            move |change| resized(&budgets, change, |s: &StatefulSet| s.spec.replicas)
+        })
+        .run(controller);
 }
 
 /// Budgets that select the pod before or after the change.

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use client::{
     Client, Context, Error, Informer, ObjectKey, Queue, Rights, Written,
-    driver::{After, Reconcile, enqueue, enqueue_changes, owners},
+    driver::{After, Reconcile},
     events::Recorder,
     informer::Change,
     labels, refs,
@@ -79,12 +79,11 @@ pub(crate) fn start(context: &Context, _: &Options) {
         .services
         .add_index(AUTOMATIC, |service| hints::is_automatic(service).then(String::new).into_iter().collect());
     let queue = Queue::default();
-    enqueue_changes(&controller.services, &queue);
     // What is written is nearly always our own, and needs a pass at once only if one was waiting to see it.
     controller.slices.on_change({
         let (queue, written) = (queue.clone(), controller.written.clone());
         move |change| {
-            for key in owners(change, "Service") {
+            for key in change.owners::<Service>() {
                 let may_wait = !written.is_awaited(&key);
                 pacing::add(&queue, key, may_wait);
             }
@@ -98,11 +97,14 @@ pub(crate) fn start(context: &Context, _: &Options) {
         let services = controller.services.clone();
         move |change| concerned(&services, change)
     });
-    enqueue(&controller.nodes, &queue, {
-        let (services, pods) = (controller.services.clone(), controller.pods.clone());
-        move |change| moved(&services, &pods, change)
-    });
-    context.drive("endpoints", controller, queue);
+    context
+        .controller_with_queue("endpoints", queue)
+        .reconciles(&controller.services)
+        .watches(&controller.nodes, {
+            let (services, pods) = (controller.services.clone(), controller.pods.clone());
+            move |change| moved(&services, &pods, change)
+        })
+        .run(controller);
 }
 
 fn selector(service: &Service) -> Option<&labels::Labels> {

@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Informer, ObjectKey, Queue, Rights, Written,
-    driver::{After, Reconcile, enqueue, enqueue_changes},
+    Client, Context, Error, Informer, ObjectKey, Rights, Written,
+    driver::{After, Reconcile},
     events::Recorder,
     refs,
     volumes::annotation,
@@ -63,17 +63,18 @@ pub(crate) fn start(context: &Context, _: &Options) {
         written: Written::default(),
     };
     controller.slices.add_index(MIRRORED, |slice| mirrored(slice).iter().map(ObjectKey::to_string).collect());
-    let queue = Queue::default();
-    enqueue_changes(&controller.endpoints, &queue);
-    enqueue(&controller.services, &queue, |change| {
-        let selects = |service: &Option<Arc<Service>>| service.as_ref().map(|s| has_selector(s));
-        let concerns = selects(&change.old) != selects(&change.new);
-        if concerns { vec![change.key()] } else { Vec::new() }
-    });
-    enqueue(&controller.slices, &queue, |change| {
-        [&change.old, &change.new].into_iter().flatten().filter_map(|slice| mirrored(slice)).collect()
-    });
-    context.drive("endpointslicemirroring", controller, queue);
+    context
+        .controller("endpointslicemirroring")
+        .reconciles(&controller.endpoints)
+        .watches(&controller.services, |change| {
+            let selects = |service: &Option<Arc<Service>>| service.as_ref().map(|s| has_selector(s));
+            let concerns = selects(&change.old) != selects(&change.new);
+            if concerns { vec![change.key()] } else { Vec::new() }
+        })
+        .watches(&controller.slices, |change| {
+            [&change.old, &change.new].into_iter().flatten().filter_map(|slice| mirrored(slice)).collect()
+        })
+        .run(controller);
 }
 
 /// The Endpoints that one of our slices mirrors.

@@ -2,8 +2,8 @@
 
 use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Informer, ObjectKey, Queue, Rights,
-    driver::{After, Reconcile, enqueue},
+    Client, Context, Error, Informer, ObjectKey, Rights,
+    driver::{After, Reconcile},
     events::Recorder,
     refs, volumes,
 };
@@ -39,19 +39,24 @@ pub(crate) fn start(context: &Context, _: &Options) {
         pods: context.informers.get(),
         claims: context.informers.get(),
     };
-    let queue = Queue::default();
-    enqueue(&controller.pods, &queue, |change| {
-        // Volumes of pods never change, so only new pods matter.
-        let pod = change.new.iter().filter(|_| change.old.is_none());
-        pod.filter(|pod| templates(pod).next().is_some()).map(|pod| ObjectKey::of(&pod.metadata)).collect()
-    });
-    enqueue(&controller.claims, &queue, |change| {
-        // Somebody took the claim away.
-        let owner = refs::controller_of(&change.object().metadata).filter(|owner| owner.kind == "Pod");
-        let pod = owner.filter(|_| change.new.is_none());
-        pod.map(|pod| ObjectKey::new(refs::namespace(&**change.object()), &pod.name)).into_iter().collect()
-    });
-    context.drive("ephemeral-volume", controller, queue);
+    context
+        .controller("ephemeral-volume")
+        .watches(&controller.pods, |change| {
+            // Volumes of pods never change, so only new pods matter.
+            let pod = change.new.iter().filter(|_| change.old.is_none());
+            pod.filter(|pod| templates(pod).next().is_some())
+                .map(|pod| ObjectKey::of(&pod.metadata))
+                .collect()
+        })
+        .watches(&controller.claims, |change| {
+            // Somebody took the claim away.
+            let owner = refs::controller_of(&change.object().metadata).filter(|owner| owner.kind == "Pod");
+            let pod = owner.filter(|_| change.new.is_none());
+            pod.map(|pod| ObjectKey::new(refs::namespace(&**change.object()), &pod.name))
+                .into_iter()
+                .collect()
+        })
+        .run(controller);
 }
 
 /// Name of each ephemeral volume, the name of its claim, and what that is made from.

@@ -84,7 +84,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
         graph.update(kinds, &own.informers, &queue);
         // After the first discovery, so that the workers wait for the caches of the built-in resources.
         if let Some(controller) = controller.take() {
-            own.drive("garbagecollector", controller, queue.clone());
+            own.controller_with_queue("garbagecollector", queue.clone()).run(controller);
         }
     }));
 }

@@ -28,7 +28,7 @@ mod tracking;
 use async_trait::async_trait;
 use client::{
     Client, Context, Error, Informer, ObjectKey, Queue, Rights, Written, clock,
-    driver::{After, Reconcile, enqueue, enqueue_changes},
+    driver::{After, Reconcile},
     events::Recorder,
     labels, refs,
 };
@@ -84,27 +84,29 @@ pub(crate) fn start(context: &Context, _: &Options) {
         .pods
         .add_index(apply::TRACKED, |pod| apply::holder(pod).iter().map(ObjectKey::to_string).collect());
     let queue = Queue::default();
-    enqueue_changes(&controller.jobs, &queue);
     enqueue_pods(&controller.pods, &queue, {
         let jobs = controller.jobs.clone();
         move |change| {
             let selects = |job: &Job, labels: Option<&labels::Labels>| {
                 selects(job.spec.as_ref().and_then(|s| s.selector.as_ref()), labels)
             };
-            let mut keys = concerned("Job", &jobs, change, selects);
+            let mut keys = concerned::<Job, _>(&jobs, change, selects);
             keys.extend(change.new.as_ref().and_then(|pod| apply::job_of_orphan(pod)));
             keys
         }
     });
-    // Pods whose Job went while no controller ran.
-    enqueue(&controller.pods, &queue, {
-        let jobs = controller.jobs.clone();
-        move |change| {
-            let holder = change.new.as_deref().and_then(apply::holder);
-            holder.filter(|job| jobs.get(job).is_none()).into_iter().collect()
-        }
-    });
-    context.drive("job", controller, queue);
+    context
+        .controller_with_queue("job", queue)
+        .reconciles(&controller.jobs)
+        // Pods whose Job went while no controller ran.
+        .watches(&controller.pods, {
+            let jobs = controller.jobs.clone();
+            move |change| {
+                let holder = change.new.as_deref().and_then(apply::holder);
+                holder.filter(|job| jobs.get(job).is_none()).into_iter().collect()
+            }
+        })
+        .run(controller);
 }
 
 #[async_trait]

@@ -5,8 +5,8 @@ use std::{collections::BTreeSet, sync::Arc};
 use api::objects::PatchType;
 use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Informer, ObjectKey, Queue, Rights,
-    driver::{After, Reconcile, enqueue, enqueue_changes},
+    Client, Context, Error, Informer, ObjectKey, Rights,
+    driver::{After, Reconcile},
     refs,
 };
 use k8s_openapi::api::{
@@ -39,17 +39,18 @@ pub(crate) fn start(context: &Context, _: &Options) {
         classes: context.informers.get(),
         nodes: context.informers.get(),
     };
-    let queue = Queue::default();
-    enqueue_changes(&controller.ingresses, &queue);
     let ingresses = controller.ingresses.clone();
     let all = move || ingresses.list().iter().map(|one| ObjectKey::of(&one.metadata)).collect::<Vec<_>>();
     let everything = all.clone();
-    enqueue(&controller.classes, &queue, move |_| everything());
-    enqueue(&controller.nodes, &queue, move |change| {
-        let offers = |node: &Option<Arc<Node>>| node.as_ref().map(|node| offered(node));
-        if offers(&change.old) == offers(&change.new) { Vec::new() } else { all() }
-    });
-    context.drive("ingress", controller, queue);
+    context
+        .controller("ingress")
+        .reconciles(&controller.ingresses)
+        .watches(&controller.classes, move |_| everything())
+        .watches(&controller.nodes, move |change| {
+            let offers = |node: &Option<Arc<Node>>| node.as_ref().map(|node| offered(node));
+            if offers(&change.old) == offers(&change.new) { Vec::new() } else { all() }
+        })
+        .run(controller);
 }
 
 /// The addresses at which all nodes are reached.

@@ -18,8 +18,8 @@ use api::{
 };
 use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Informer, ObjectKey, Queue, Rights,
-    driver::{After, Reconcile, enqueue},
+    Client, Context, Error, Informer, ObjectKey, Rights,
+    driver::{After, Reconcile},
     events::Recorder,
     informer::Selection,
     protected::{ADDRESS_POOLS, TRAFFIC_CLAIMS},
@@ -82,34 +82,36 @@ pub(crate) fn start(context: &Context, options: &Options) {
     controller
         .slices
         .add_index(OF_SERVICE, |slice| service_of(slice).iter().map(ObjectKey::to_string).collect());
-    let queue = Queue::default();
     let services = controller.services.clone();
     let balanced = move || {
         let all = exposed(&services).into_iter().filter(|service| plan::is_ours(service, has_cloud));
         all.map(|service| ObjectKey::of(&service.metadata)).collect::<Vec<_>>()
     };
-    // An address that one Service gives back is there for another.
     let all = balanced.clone();
-    enqueue(&controller.services, &queue, move |change| {
-        let concerns =
-            [&change.old, &change.new].into_iter().flatten().any(|service| plan::is_ours(service, has_cloud));
-        if concerns { all() } else { Vec::new() }
-    });
-    for map in [&controller.pools, &controller.claims] {
-        let all = balanced.clone();
-        enqueue(map, &queue, move |_| all());
-    }
-    enqueue(&controller.nodes, &queue, move |change| {
-        let offered = |node: &Option<Arc<Node>>| node.as_ref().map(|node| plan::offered(node));
-        if offered(&change.old) == offered(&change.new) { Vec::new() } else { balanced() }
-    });
+    let (for_pools, for_claims) = (balanced.clone(), balanced.clone());
     let services = controller.services.clone();
-    enqueue(&controller.slices, &queue, move |change| {
-        let keys = [&change.old, &change.new].into_iter().flatten().filter_map(|slice| service_of(slice));
-        keys.filter(|key| services.get(key).is_some_and(|service| plan::is_ours(&service, has_cloud)))
-            .collect()
-    });
-    context.drive("loadbalancer", controller, queue);
+    context
+        .controller("loadbalancer")
+        // An address that one Service gives back is there for another.
+        .watches(&controller.services, move |change| {
+            let concerns = [&change.old, &change.new]
+                .into_iter()
+                .flatten()
+                .any(|service| plan::is_ours(service, has_cloud));
+            if concerns { all() } else { Vec::new() }
+        })
+        .watches(&controller.pools, move |_| for_pools())
+        .watches(&controller.claims, move |_| for_claims())
+        .watches(&controller.nodes, move |change| {
+            let offered = |node: &Option<Arc<Node>>| node.as_ref().map(|node| plan::offered(node));
+            if offered(&change.old) == offered(&change.new) { Vec::new() } else { balanced() }
+        })
+        .watches(&controller.slices, move |change| {
+            let keys = [&change.old, &change.new].into_iter().flatten().filter_map(|slice| service_of(slice));
+            keys.filter(|key| services.get(key).is_some_and(|service| plan::is_ours(&service, has_cloud)))
+                .collect()
+        })
+        .run(controller);
 }
 
 /// The Services that are reached from outside.

@@ -103,7 +103,7 @@ pub(crate) fn start(context: &Context, options: &Options) {
             waiting.for_each(|claim| queue.add(Item::Claim(ObjectKey::of(&claim.metadata))));
         }
     });
-    context.drive("local-volume", controller, queue);
+    context.controller_with_queue("local-volume", queue).run(controller);
 }
 
 #[async_trait]

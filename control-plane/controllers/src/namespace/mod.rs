@@ -44,7 +44,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
         }
     });
     let controller = Controller { client: context.client.clone(), namespaces };
-    context.drive("namespace", controller, queue);
+    context.controller_with_queue("namespace", queue).run(controller);
 }
 
 #[async_trait]

@@ -4,12 +4,10 @@
 //! its departure is recorded first: a node that has such a record has no rights at all. The record is removed
 //! when the same machine joins again with a token, or by people.
 
+use std::sync::Arc;
+
 use api::{identity::LEFT_LABEL, objects::PatchType};
-use async_trait::async_trait;
-use client::{
-    Client, Context, Error, Informer, ObjectKey, Queue, Rights,
-    driver::{After, Reconcile, enqueue_changes},
-};
+use client::{Client, Context, Error, Rights, driver::After, refs};
 use k8s_openapi::{
     api::core::v1::{ConfigMap, Node},
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
@@ -24,11 +22,6 @@ use crate::{
     writes::{delete_seen, if_found},
 };
 
-struct Controller {
-    client: Client,
-    nodes: Informer<Node>,
-}
-
 pub(crate) fn rights() -> Rights {
     Rights::new()
         .allow(READ, "", &["nodes"])
@@ -37,56 +30,45 @@ pub(crate) fn rights() -> Rights {
 }
 
 pub(crate) fn start(context: &Context, _: &Options) {
-    let nodes = context.informers.get::<Node>();
-    let queue = Queue::default();
-    enqueue_changes(&nodes, &queue);
-    context.drive("nodedeparture", Controller { client: context.client.clone(), nodes }, queue);
+    context.controller("nodedeparture").reconciles(&context.informers.get::<Node>()).run_fn(reconcile);
 }
 
-#[async_trait]
-impl Reconcile for Controller {
-    type Key = ObjectKey;
-
-    async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
-        let Some(node) = self.nodes.get(key) else { return Ok(After::Change) };
-        let is_leaving = node.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(LEAVING));
-        if !is_leaving {
-            return Ok(After::Change);
-        }
-        let joined_with = node.metadata.annotations.iter().flatten().filter(|(name, _)| *name == JOIN_KEY);
-        let metadata = ObjectMeta {
-            annotations: Some(joined_with.map(|(name, key)| (name.clone(), key.clone())).collect()),
-            namespace: Some(LEFT_NAMESPACE.to_owned()),
-            name: Some(key.name.clone()),
-            ..ObjectMeta::default()
-        };
-        if !self.record(&key.name, metadata).await? {
-            return Ok(After::Delay(limits::NODE_CACHE_POLL));
-        }
-        if node.metadata.deletion_timestamp.is_some() {
-            return Ok(After::Change);
-        }
-        if_found(delete_seen(&self.client, &*node).await)?;
-        Ok(After::Change)
+async fn reconcile(node: Arc<Node>, context: Context) -> Result<After, Error> {
+    let is_leaving = node.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(LEAVING));
+    if !is_leaving {
+        return Ok(After::Change);
     }
+    let joined_with = node.metadata.annotations.iter().flatten().filter(|(name, _)| *name == JOIN_KEY);
+    let metadata = ObjectMeta {
+        annotations: Some(joined_with.map(|(name, key)| (name.clone(), key.clone())).collect()),
+        namespace: Some(LEFT_NAMESPACE.to_owned()),
+        name: node.metadata.name.clone(),
+        ..ObjectMeta::default()
+    };
+    if !record(&context.client, refs::name(&*node), metadata).await? {
+        return Ok(After::Delay(limits::NODE_CACHE_POLL));
+    }
+    if node.metadata.deletion_timestamp.is_some() {
+        return Ok(After::Change);
+    }
+    if_found(delete_seen(&context.client, &*node).await)?;
+    Ok(After::Change)
 }
 
-impl Controller {
-    /// Writes the record of a departure. Returns false if a ConfigMap that was being deleted had its name.
-    async fn record(&self, name: &str, metadata: ObjectMeta) -> Result<bool, Error> {
-        let record = ConfigMap { metadata, ..ConfigMap::default() };
-        match self.client.create(&record).await {
-            Err(error) if error.is_already_exists() => {}
-            created => return created.map(|_| true),
-        }
-        // Any add-on can create a ConfigMap with this name and immutable data. That must not keep the node in the cluster.
-        let patch = json!([
-            {"op": "add", "path": "/metadata/labels", "value": {LEFT_LABEL: "true"}},
-            {"op": "add", "path": "/metadata/annotations", "value": record.metadata.annotations},
-            {"op": "add", "path": "/metadata/ownerReferences", "value": []},
-            {"op": "add", "path": "/metadata/finalizers", "value": []},
-        ]);
-        let adopted: ConfigMap = self.client.patch(LEFT_NAMESPACE, name, "", PatchType::Json, &patch).await?;
-        Ok(adopted.metadata.deletion_timestamp.is_none())
+/// Writes the record of a departure. Returns false if a ConfigMap that was being deleted had its name.
+async fn record(client: &Client, name: &str, metadata: ObjectMeta) -> Result<bool, Error> {
+    let record = ConfigMap { metadata, ..ConfigMap::default() };
+    match client.create(&record).await {
+        Err(error) if error.is_already_exists() => {}
+        created => return created.map(|_| true),
     }
+    // Any add-on can create a ConfigMap with this name and immutable data. That must not keep the node in the cluster.
+    let patch = json!([
+        {"op": "add", "path": "/metadata/labels", "value": {LEFT_LABEL: "true"}},
+        {"op": "add", "path": "/metadata/annotations", "value": record.metadata.annotations},
+        {"op": "add", "path": "/metadata/ownerReferences", "value": []},
+        {"op": "add", "path": "/metadata/finalizers", "value": []},
+    ]);
+    let adopted: ConfigMap = client.patch(LEFT_NAMESPACE, name, "", PatchType::Json, &patch).await?;
+    Ok(adopted.metadata.deletion_timestamp.is_none())
 }

@@ -9,8 +9,8 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Informer, ObjectKey, Queue, Rights,
-    driver::{After, Reconcile, enqueue},
+    Client, Context, Error, Informer, ObjectKey, Rights,
+    driver::{After, Reconcile},
     events::Recorder,
     refs,
 };
@@ -68,17 +68,18 @@ pub(crate) fn start(context: &Context, options: &Options) {
         parts: options.cluster_cidrs.iter().map(|all| Parts::new(*all, options.node_prefix(*all))).collect(),
         taken: Arc::default(),
     };
-    let queue = Queue::default();
     let (nodes, taken) = (controller.nodes.clone(), controller.taken.clone());
-    enqueue(&controller.nodes, &queue, move |change| {
-        let key = change.key();
-        if change.old.as_ref().is_some_and(|old| old.metadata.uid != change.object().metadata.uid) {
-            // Another node of the same name.
-            taken.0.lock().remove(&key.name);
-        }
-        taken.observe(&nodes, &key.name).map(|_| key).into_iter().collect()
-    });
-    context.drive("nodeipam", controller, queue);
+    context
+        .controller("nodeipam")
+        .watches(&controller.nodes, move |change| {
+            let key = change.key();
+            if change.old.as_ref().is_some_and(|old| old.metadata.uid != change.object().metadata.uid) {
+                // Another node of the same name.
+                taken.0.lock().remove(&key.name);
+            }
+            taken.observe(&nodes, &key.name).map(|_| key).into_iter().collect()
+        })
+        .run(controller);
 }
 
 #[async_trait]

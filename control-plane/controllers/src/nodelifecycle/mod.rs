@@ -32,7 +32,7 @@ use std::{sync::Arc, time::Duration};
 use async_trait::async_trait;
 use client::{
     Client, Context, Error, Informer, ObjectKey, Queue, Rights,
-    driver::{After, Reconcile, enqueue_changes},
+    driver::{After, Reconcile},
     events::Recorder,
     informer::Change,
     neighbors, refs,
@@ -85,7 +85,6 @@ pub(crate) fn start(context: &Context, options: &Options) {
         verdicts: Verdicts::default(),
     };
     let (queue, news) = (Queue::default(), Arc::new(Notify::new()));
-    enqueue_changes(&controller.nodes, &queue);
     controller.pods.on_later_change({
         let queue = queue.clone();
         move |change| concerned(change).into_iter().for_each(|node| queue.add(node))
@@ -113,7 +112,11 @@ pub(crate) fn start(context: &Context, options: &Options) {
         let (watch, monitor) = (watch.clone(), Monitor::new(&options));
         async move { watch.run(monitor).await }
     });
-    context.drive_with(limits::NODE_WORKERS, "nodelifecycle", controller, queue);
+    context
+        .controller_with_queue("nodelifecycle", queue)
+        .reconciles(&controller.nodes)
+        .workers(limits::NODE_WORKERS)
+        .run(controller);
     readiness::start(context);
 }
 

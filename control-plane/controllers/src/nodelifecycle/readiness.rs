@@ -5,7 +5,7 @@
 use async_trait::async_trait;
 use client::{
     Client, Context, Error, Informer, ObjectKey, Queue, clock,
-    driver::{After, Reconcile, enqueue},
+    driver::{After, Reconcile},
     events::Recorder,
     informer::Change,
     refs,
@@ -33,12 +33,6 @@ pub(super) fn start(context: &Context) {
         pods: pods::follow(&context.informers),
     };
     let queue = Queue::default();
-    // The taint that follows the condition would bring a second pass, on pods whose change the cache does not show yet.
-    enqueue(&controller.nodes, &queue, |change| {
-        let old = change.old.as_deref().map(|old| &old.status);
-        let new = change.new.as_deref().filter(|new| !is_ready(new) && old != Some(&new.status));
-        new.map(|_| change.key()).into_iter().collect()
-    });
     controller.pods.on_later_change({
         let (nodes, queue) = (controller.nodes.clone(), queue.clone());
         move |change| {
@@ -48,7 +42,15 @@ pub(super) fn start(context: &Context) {
             }
         }
     });
-    context.drive("pod-readiness", controller, queue);
+    context
+        .controller_with_queue("pod-readiness", queue)
+        // The taint that follows the condition would bring a second pass, on pods whose change the cache does not show yet.
+        .watches(&controller.nodes, |change| {
+            let old = change.old.as_deref().map(|old| &old.status);
+            let new = change.new.as_deref().filter(|new| !is_ready(new) && old != Some(&new.status));
+            new.map(|_| change.key()).into_iter().collect()
+        })
+        .run(controller);
 }
 
 /// The cache of pods may lag, and show only after the node's pass that a pod had become ready. What an agent writes after the node's

@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Informer, ObjectKey, Queue, Rights,
-    driver::{After, Reconcile, enqueue_changes},
+    Client, Context, Error, Informer, ObjectKey, Rights,
+    driver::{After, Reconcile},
 };
 use k8s_openapi::api::core::v1::Node;
 use serde_json::json;
@@ -35,10 +35,8 @@ pub(crate) fn rights() -> Rights {
 
 pub(crate) fn start(context: &Context, _: &Options) {
     let nodes = context.informers.get::<Node>();
-    let queue = Queue::default();
-    enqueue_changes(&nodes, &queue);
     let controller = Controller { client: context.client.clone(), nodes, step: AtomicUsize::new(0) };
-    context.drive("nodettl", controller, queue);
+    context.controller("nodettl").reconciles(&controller.nodes).run(controller);
 }
 
 /// The step for this many nodes, coming from another one.

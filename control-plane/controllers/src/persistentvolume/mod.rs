@@ -86,7 +86,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
         let (queue, claims) = (queue.clone(), controller.claims.clone());
         move |_| pending(&claims).for_each(|claim| queue.add(Item::Claim(ObjectKey::of(&claim.metadata))))
     });
-    context.drive("persistentvolume", controller, queue);
+    context.controller_with_queue("persistentvolume", queue).run(controller);
 }
 
 fn pending(claims: &Informer<PersistentVolumeClaim>) -> impl Iterator<Item = Arc<PersistentVolumeClaim>> {

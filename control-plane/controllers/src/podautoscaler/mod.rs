@@ -28,8 +28,8 @@ use std::{
 use api::{discovery::Discovery, selector::LabelSelector};
 use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Informer, ObjectKey, Queue, Rights, clock,
-    driver::{After, Reconcile, enqueue},
+    Client, Context, Error, Informer, ObjectKey, Rights, clock,
+    driver::{After, Reconcile},
     events::Recorder,
 };
 use k8s_openapi::api::{apps::v1::Deployment, autoscaling::v2::HorizontalPodAutoscaler};
@@ -91,13 +91,15 @@ pub(crate) fn start(context: &Context, options: &Options) {
         histories: Mutex::default(),
         selectors: Mutex::default(),
     };
-    let queue = Queue::default();
-    // Not for changes of the status, which come from here.
-    enqueue(&controller.autoscalers, &queue, |change| {
-        let spec = |object: &Option<Arc<HorizontalPodAutoscaler>>| object.as_ref().map(|o| o.spec.clone());
-        if spec(&change.old) == spec(&change.new) { Vec::new() } else { vec![change.key()] }
-    });
-    context.drive("podautoscaler", controller, queue);
+    context
+        .controller("podautoscaler")
+        // Not for changes of the status, which come from here.
+        .watches(&controller.autoscalers, |change| {
+            let spec =
+                |object: &Option<Arc<HorizontalPodAutoscaler>>| object.as_ref().map(|o| o.spec.clone());
+            if spec(&change.old) == spec(&change.new) { Vec::new() } else { vec![change.key()] }
+        })
+        .run(controller);
 }
 
 #[async_trait]

@@ -65,10 +65,15 @@ fn start_for<S: Replicated>(context: &Context) {
     enqueue_workloads(&sets, &queue);
     enqueue_pods(&pods, &queue, {
         let sets = sets.clone();
-        move |change| concerned(S::KIND, &sets, change, Packed::may_select)
+        move |change| concerned::<S, _>(&sets, change, Packed::may_select)
     });
     let control = PodControl { client: context.client.clone(), recorder, expectations: Default::default() };
-    context.drive(S::NAME, Controller { client: context.client.clone(), sets, pods, control }, queue);
+    context.controller_with_queue(S::NAME, queue).run(Controller {
+        client: context.client.clone(),
+        sets,
+        pods,
+        control,
+    });
 }
 
 #[async_trait]

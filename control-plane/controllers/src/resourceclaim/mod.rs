@@ -6,11 +6,7 @@
 mod apply;
 mod plan;
 
-use client::{
-    Context, Informer, ObjectKey, Queue, Rights, Written,
-    driver::{enqueue, enqueue_changes, owners},
-    refs,
-};
+use client::{Context, Informer, ObjectKey, Rights, Written, refs};
 use k8s_openapi::api::resource::v1::ResourceClaim;
 
 use crate::{Options, catalog::READ, pods::Pod};
@@ -33,15 +29,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
         (context.informers.get(), context.informers.get());
     pods.add_index(BY_RESOURCE_CLAIM, |pod| used_by(pod).iter().map(ObjectKey::to_string).collect());
 
-    let queue = Queue::default();
-    enqueue(&pods, &queue, |change| {
-        if plan::wanted(change.object()).is_empty() { Vec::new() } else { vec![change.key()] }
-    });
     let users = pods.clone();
-    enqueue(&claims, &queue, move |change| {
-        let users = users.by_index(BY_RESOURCE_CLAIM, &change.key().to_string());
-        users.iter().map(|pod| ObjectKey::of(&pod.metadata)).chain(owners(change, "Pod")).collect()
-    });
     let for_pods = apply::ForPods {
         client: context.client.clone(),
         recorder: context.recorder("resource_claim"),
@@ -50,21 +38,30 @@ pub(crate) fn start(context: &Context, _: &Options) {
         templates: context.informers.get(),
         created: Written::default(),
     };
-    context.drive("resource-claim-creation", for_pods, queue);
+    context
+        .controller("resource-claim-creation")
+        .watches(&pods, |change| {
+            if plan::wanted(change.object()).is_empty() { Vec::new() } else { vec![change.key()] }
+        })
+        .watches(&claims, move |change| {
+            let users = users.by_index(BY_RESOURCE_CLAIM, &change.key().to_string());
+            users.iter().map(|pod| ObjectKey::of(&pod.metadata)).chain(change.owners::<Pod>()).collect()
+        })
+        .run(for_pods);
 
-    let queue = Queue::default();
-    enqueue_changes(&claims, &queue);
-    enqueue(&pods, &queue, |change| {
-        // A pod whose name another has taken is gone, too.
-        let remains = |old: &Pod| change.new.as_ref().is_some_and(|new| refs::uid(&**new) == refs::uid(old));
-        let gone = change.old.iter().filter(|old| !remains(old));
-        gone.chain(change.new.iter().filter(|new| plan::is_done(new))).flat_map(|pod| used_by(pod)).collect()
-    });
-    context.drive(
-        "resource-claim-release",
-        apply::Release { client: context.client.clone(), pods, claims },
-        queue,
-    );
+    context
+        .controller("resource-claim-release")
+        .reconciles(&claims)
+        .watches(&pods, |change| {
+            // A pod whose name another has taken is gone, too.
+            let remains =
+                |old: &Pod| change.new.as_ref().is_some_and(|new| refs::uid(&**new) == refs::uid(old));
+            let gone = change.old.iter().filter(|old| !remains(old));
+            gone.chain(change.new.iter().filter(|new| plan::is_done(new)))
+                .flat_map(|pod| used_by(pod))
+                .collect()
+        })
+        .run(apply::Release { client: context.client.clone(), pods, claims });
 }
 
 fn used_by(pod: &Pod) -> Vec<ObjectKey> {

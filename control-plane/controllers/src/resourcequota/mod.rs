@@ -75,7 +75,11 @@ pub(crate) fn start(context: &Context, _: &Options) {
             std::future::ready(())
         }
     });
-    context.drive("resourcequota", Controller { client: context.client.clone(), quotas, sources }, queue);
+    context.controller_with_queue("resourcequota", queue).run(Controller {
+        client: context.client.clone(),
+        quotas,
+        sources,
+    });
 }
 
 /// Whether somebody changed what is limited. Our own first status counts too: what was created while it was measured

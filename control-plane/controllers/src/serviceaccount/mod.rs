@@ -5,7 +5,7 @@
 use async_trait::async_trait;
 use client::{
     Client, Context, Error, Informer, ObjectKey, Queue, Rights,
-    driver::{After, Reconcile, enqueue, enqueue_changes},
+    driver::{After, Reconcile},
     informer::{Cached, Change, Selection},
     refs,
 };
@@ -52,10 +52,11 @@ pub(crate) fn start(context: &Context, _: &Options) {
         namespaces: context.informers.get(),
         accounts: context.informers.select(Selection::of_fields(&format!("metadata.name={ACCOUNT}"))),
     };
-    let queue = Queue::default();
-    enqueue_changes(&controller.namespaces, &queue);
-    enqueue(&controller.accounts, &queue, namespace_of);
-    context.drive("serviceaccount", controller, queue);
+    context
+        .controller("serviceaccount")
+        .reconciles(&controller.namespaces)
+        .watches(&controller.accounts, namespace_of)
+        .run(controller);
 }
 
 pub(crate) fn publisher_rights() -> Rights {
@@ -77,13 +78,15 @@ pub(crate) fn start_publisher(context: &Context, options: &Options) {
         ca,
     };
     let queue = Queue::default();
-    enqueue_changes(&controller.namespaces, &queue);
-    enqueue(&controller.bundles, &queue, namespace_of);
     let (namespaces, again) = (controller.namespaces.clone(), queue.clone());
     options.on_ca_change(context, move || {
         namespaces.list().iter().for_each(|namespace| again.add(ObjectKey::of(&namespace.metadata)));
     });
-    context.drive("root-ca-cert-publisher", controller, queue);
+    context
+        .controller_with_queue("root-ca-cert-publisher", queue)
+        .reconciles(&controller.namespaces)
+        .watches(&controller.bundles, namespace_of)
+        .run(controller);
 }
 
 fn is_active(namespaces: &Informer<Namespace>, key: &ObjectKey) -> bool {

@@ -9,7 +9,7 @@ use api::{
 use async_trait::async_trait;
 use client::{
     Client, Context, Error, Informer, ObjectKey, Queue, Rights,
-    driver::{After, Reconcile, enqueue, enqueue_changes},
+    driver::{After, Reconcile},
     informer::Selection,
     refs, typed,
 };
@@ -45,20 +45,22 @@ pub(crate) fn start(context: &Context, options: &Options) {
         ca: options.ca(),
     };
     let (queue, secrets) = (Queue::default(), controller.secrets.clone());
-    enqueue_changes(&controller.secrets, &queue);
-    enqueue(&controller.accounts, &queue, move |change| {
-        let account = change.key();
-        let own = secrets
-            .in_namespace(&account.namespace)
-            .into_iter()
-            .filter(|secret| annotation(secret, ACCOUNT_NAME) == account.name);
-        own.map(|secret| ObjectKey::of(&secret.metadata)).collect()
-    });
-    let (secrets, again) = (controller.secrets.clone(), queue.clone());
+    let (all, again) = (controller.secrets.clone(), queue.clone());
     options.on_ca_change(context, move || {
-        secrets.list().iter().for_each(|secret| again.add(ObjectKey::of(&secret.metadata)));
+        all.list().iter().for_each(|secret| again.add(ObjectKey::of(&secret.metadata)));
     });
-    context.drive("serviceaccounttoken", controller, queue);
+    context
+        .controller_with_queue("serviceaccounttoken", queue)
+        .reconciles(&controller.secrets)
+        .watches(&controller.accounts, move |change| {
+            let account = change.key();
+            let own = secrets
+                .in_namespace(&account.namespace)
+                .into_iter()
+                .filter(|secret| annotation(secret, ACCOUNT_NAME) == account.name);
+            own.map(|secret| ObjectKey::of(&secret.metadata)).collect()
+        })
+        .run(controller);
 }
 
 #[async_trait]

@@ -10,8 +10,8 @@ use std::{net::IpAddr, time::Duration};
 use async_trait::async_trait;
 use client::{
     Client, Context, Error, Informer, ObjectKey, Queue, Rights, clock,
-    driver::{After, Reconcile, after, enqueue, enqueue_changes},
-    finalizer::{Due, add, due, remove},
+    driver::{After, Reconcile, after},
+    finalizer::{self, Cleanup},
     refs,
 };
 use k8s_openapi::api::{
@@ -51,13 +51,15 @@ pub(crate) fn start(context: &Context, options: &Options) {
         queue: queue.clone(),
         grace: Duration::from_secs(options.service_cidr_grace_seconds),
     };
-    enqueue_changes(&controller.cidrs, &queue);
     let cidrs = controller.cidrs.clone();
-    enqueue(&controller.services, &queue, move |change| {
-        let [old, new] = [&change.old, &change.new].map(|service| service.as_deref().map(addresses));
-        if old == new { Vec::new() } else { terminating(&cidrs) }
-    });
-    context.drive("service-cidr", controller, queue);
+    context
+        .controller_with_queue("service-cidr", queue)
+        .reconciles(&controller.cidrs)
+        .watches(&controller.services, move |change| {
+            let [old, new] = [&change.old, &change.new].map(|service| service.as_deref().map(addresses));
+            if old == new { Vec::new() } else { terminating(&cidrs) }
+        })
+        .run(controller);
 }
 
 fn terminating(cidrs: &Informer<ServiceCIDR>) -> Vec<ObjectKey> {
@@ -79,40 +81,34 @@ impl Reconcile for Controller {
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
         let Some(cidr) = self.cidrs.get(key) else { return Ok(After::Change) };
-        match due(&*cidr, FINALIZER) {
-            Due::Add => add(&self.client, &*cidr, FINALIZER).await?,
-            Due::Remove => return self.release(&cidr).await,
-            Due::Nothing if refs::is_terminating(&*cidr) => {}
-            Due::Nothing => {
-                // It may cover the addresses of one that waits.
-                terminating(&self.cidrs).into_iter().for_each(|key| self.queue.add(key));
-                self.report(&cidr).await?;
-            }
-        }
-        Ok(After::Change)
+        let apply = async {
+            // It may cover the addresses of one that waits.
+            terminating(&self.cidrs).into_iter().for_each(|key| self.queue.add(key));
+            self.report(&cidr).await.map(|()| After::Change)
+        };
+        finalizer::run(&self.client, &*cidr, FINALIZER, Box::pin(apply), Box::pin(self.release(&cidr))).await
     }
 }
 
 impl Controller {
     /// Lets a deleted range go, unless an address would be in no range then.
-    async fn release(&self, cidr: &ServiceCIDR) -> Result<After, Error> {
+    async fn release(&self, cidr: &ServiceCIDR) -> Result<Cleanup, Error> {
         let (all, services) = (self.cidrs.list(), self.services.list());
         if plan::is_needed(cidr, &all, services.iter().flat_map(|service| addresses(service))) {
             self.report(cidr).await?;
-            return Ok(After::Change);
+            return Ok(Cleanup::Pending(After::Change));
         }
         let deleted = cidr.metadata.deletion_timestamp.as_ref().map(|time| time.0);
         let earliest = deleted.and_then(|at| at.checked_add(self.grace).ok());
         if let Some(earliest) = earliest.filter(|earliest| *earliest > clock::now()) {
-            return Ok(after(earliest));
+            return Ok(Cleanup::Pending(after(earliest)));
         }
         let held = self.client.list::<IPAddress>("", OF_SERVICES).await?;
         if plan::is_needed(cidr, &all, held.iter().filter_map(|address| refs::name(address).parse().ok())) {
             self.report(cidr).await?;
-            return Ok(After::Delay(limits::SERVICE_CIDR_RECHECK));
+            return Ok(Cleanup::Pending(After::Delay(limits::SERVICE_CIDR_RECHECK)));
         }
-        remove(&self.client, cidr, FINALIZER).await?;
-        Ok(After::Change)
+        Ok(Cleanup::Done)
     }
 
     async fn report(&self, cidr: &ServiceCIDR) -> Result<(), Error> {

@@ -11,7 +11,7 @@ mod pod;
 use async_trait::async_trait;
 use client::{
     Client, Context, Error, Expectations, Informer, ObjectKey, Queue, Rights,
-    driver::{After, Reconcile, enqueue, enqueue_changes, owners},
+    driver::{After, Reconcile},
     events::Recorder,
     labels, refs,
 };
@@ -61,13 +61,17 @@ pub(crate) fn start(context: &Context, _: &Options) {
         expectations: Expectations::default(),
     };
     let queue = Queue::default();
-    enqueue_changes(&controller.sets, &queue);
     enqueue_pods(&controller.pods, &queue, {
         let sets = controller.sets.clone();
-        move |change| concerned("StatefulSet", &sets, change, |set, l| selects(Some(&set.spec.selector), l))
+        move |change| {
+            concerned::<StatefulSet, _>(&sets, change, |set, l| selects(Some(&set.spec.selector), l))
+        }
     });
-    enqueue(&controller.revisions, &queue, |change| owners(change, "StatefulSet"));
-    context.drive("statefulset", controller, queue);
+    context
+        .controller_with_queue("statefulset", queue)
+        .reconciles(&controller.sets)
+        .owns(&controller.revisions)
+        .run(controller);
 }
 
 #[async_trait]

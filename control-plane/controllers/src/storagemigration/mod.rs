@@ -14,8 +14,8 @@ use api::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use client::{
-    Client, Context, Error, Informer, ObjectKey, Queue, Rights, clock,
-    driver::{After, Reconcile, enqueue_changes},
+    Client, Context, Error, Informer, ObjectKey, Rights, clock,
+    driver::{After, Reconcile},
     informer::PartialObject,
     refs,
     typed::decode,
@@ -43,9 +43,11 @@ pub(crate) fn rights() -> Rights {
 pub(crate) fn start(context: &Context, _: &Options) {
     discovery::when_served::<Migration>(context, |context| {
         let migrator = Migrator { client: context.client.clone(), migrations: context.informers.get() };
-        let queue = Queue::default();
-        enqueue_changes(&migrator.migrations, &queue);
-        context.drive_with(limits::MIGRATIONS_MAX, "storage-version-migrator", migrator, queue);
+        context
+            .controller("storage-version-migrator")
+            .reconciles(&migrator.migrations)
+            .workers(limits::MIGRATIONS_MAX)
+            .run(migrator);
     });
 }
 

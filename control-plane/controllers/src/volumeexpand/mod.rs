@@ -10,8 +10,8 @@ mod plan;
 
 use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Informer, ObjectKey, Queue, Rights,
-    driver::{After, Reconcile, enqueue, enqueue_changes},
+    Client, Context, Error, Informer, ObjectKey, Rights,
+    driver::{After, Reconcile},
     events::Recorder,
     informer::Change,
     local_volumes,
@@ -44,11 +44,12 @@ pub(crate) fn start(context: &Context, _: &Options) {
         volumes: context.informers.get(),
         nodes: context.informers.get(),
     };
-    let queue = Queue::default();
-    enqueue_changes(&controller.claims, &queue);
     let volumes = controller.volumes.clone();
-    enqueue(&controller.nodes, &queue, move |change| done(change, &volumes));
-    context.drive("persistentvolume-expander", controller, queue);
+    context
+        .controller("persistentvolume-expander")
+        .reconciles(&controller.claims)
+        .watches(&controller.nodes, move |change| done(change, &volumes))
+        .run(controller);
 }
 
 /// The claims of volumes with which a node has just done its part.

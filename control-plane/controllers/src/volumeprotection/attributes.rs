@@ -4,9 +4,8 @@ use std::collections::BTreeSet;
 
 use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Informer, ObjectKey, Queue, Rights,
-    driver::{After, Reconcile, enqueue, enqueue_changes},
-    finalizer::{Due, add, due, remove},
+    Client, Context, Error, Informer, ObjectKey, Rights,
+    driver::{After, Reconcile},
     informer::{Cached, Change},
 };
 use k8s_openapi::api::{
@@ -39,11 +38,12 @@ pub(crate) fn start(context: &Context, _: &Options) {
         claims: context.informers.get(),
         volumes: context.informers.get(),
     };
-    let queue = Queue::default();
-    enqueue_changes(&controller.classes, &queue);
-    enqueue(&controller.claims, &queue, |change| freed(change, of_claim));
-    enqueue(&controller.volumes, &queue, |change| freed(change, of_volume));
-    context.drive("vac-protection", controller, queue);
+    context
+        .controller("vac-protection")
+        .reconciles(&controller.classes)
+        .watches(&controller.claims, |change| freed(change, of_claim))
+        .watches(&controller.volumes, |change| freed(change, of_volume))
+        .run(controller);
 }
 
 /// The classes that an object named until this change.
@@ -80,12 +80,6 @@ impl Reconcile for Controller {
             self.claims.list().iter().any(|claim| of_claim(claim).contains(&key.name))
                 || self.volumes.list().iter().any(|volume| of_volume(volume).contains(&key.name))
         };
-        match due(&*class, FINALIZER) {
-            Due::Nothing => {}
-            Due::Add => add(&self.client, &*class, FINALIZER).await?,
-            Due::Remove if is_used() => {}
-            Due::Remove => remove(&self.client, &*class, FINALIZER).await?,
-        }
-        Ok(After::Change)
+        super::protect(&self.client, &*class, FINALIZER, async { Ok(is_used()) }).await
     }
 }

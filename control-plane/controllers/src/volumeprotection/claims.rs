@@ -2,9 +2,8 @@
 
 use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Informer, ObjectKey, Queue, Rights,
-    driver::{After, Reconcile, enqueue, enqueue_changes},
-    finalizer::{Due, add, due, remove},
+    Client, Context, Error, Informer, ObjectKey, Rights,
+    driver::{After, Reconcile},
     informer::Change,
     refs,
 };
@@ -39,10 +38,11 @@ pub(crate) fn start(context: &Context, _: &Options) {
         pods: context.informers.get(),
     };
     controller.pods.add_index(pods::BY_CLAIM, pods::claims);
-    let queue = Queue::default();
-    enqueue_changes(&controller.claims, &queue);
-    enqueue(&controller.pods, &queue, freed);
-    context.drive("pvc-protection", controller, queue);
+    context
+        .controller("pvc-protection")
+        .reconciles(&controller.claims)
+        .watches(&controller.pods, freed)
+        .run(controller);
 }
 
 /// The claims that a pod may have used until this change.
@@ -80,13 +80,7 @@ impl Reconcile for Controller {
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
         let Some(claim) = self.claims.get(key) else { return Ok(After::Change) };
-        match due(&*claim, FINALIZER) {
-            Due::Nothing => {}
-            Due::Add => add(&self.client, &*claim, FINALIZER).await?,
-            Due::Remove if self.is_used(&claim).await? => {}
-            Due::Remove => remove(&self.client, &*claim, FINALIZER).await?,
-        }
-        Ok(After::Change)
+        super::protect(&self.client, &*claim, FINALIZER, Box::pin(self.is_used(&claim))).await
     }
 }
 

@@ -110,7 +110,7 @@ impl Plugin for Members {
             resources: self.resources.clone(),
         };
         // One worker, so that two clusters cannot be given the same name or CIDR.
-        context.drive_with(1, "clusterset-members", controller, queue);
+        context.controller_with_queue("clusterset-members", queue).workers(1).run(controller);
         Ok(())
     }
 }

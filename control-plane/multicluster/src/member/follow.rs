@@ -36,7 +36,7 @@ pub(super) fn start(context: &Context, member: &Member, server: Arc<dyn Server>)
     let (cluster_info, cluster_ca) =
         (watch((cluster_info::NAMESPACE, cluster_info::NAME)), watch(CLUSTER_CA));
     let controller = Controller { client: context.client.clone(), server, cluster_info, cluster_ca };
-    context.drive("clusterset-hub-access", controller, queue);
+    context.controller_with_queue("clusterset-hub-access", queue).run(controller);
 }
 
 #[async_trait]

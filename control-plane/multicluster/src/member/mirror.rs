@@ -38,7 +38,7 @@ pub(super) fn start(context: &Context, member: &Member) {
         of_hub.add(if is_removed { Task::Leave } else { Task::Mirror });
     });
     controller.local.on_change(move |_| of_local.add(Task::Mirror));
-    context.drive("clusterset-profiles", controller, queue);
+    context.controller_with_queue("clusterset-profiles", queue).run(controller);
 }
 
 #[async_trait]

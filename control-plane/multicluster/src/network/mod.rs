@@ -98,7 +98,7 @@ impl Part for Network {
         // Nodes should close a new member's pod CIDRs before its endpoints arrive.
         controller.member.clusters.on_change(move |_| at_once.add(Task::Mirror));
         queue.add(Task::Publish);
-        context.drive("clusterset-network", controller, queue);
+        context.controller_with_queue("clusterset-network", queue).run(controller);
         Ok(())
     }
 

@@ -93,7 +93,7 @@ pub(super) fn start(context: &Context, hub: Hub) {
         placements.list().iter().for_each(|one| queue.add(ObjectKey::of(&one.metadata)));
     });
     let queue = controller.queue.clone();
-    context.drive("placement", controller, queue);
+    context.controller_with_queue("placement", queue).run(controller);
 }
 
 /// Lets every Deployment run all its replicas here, and every Placement be deleted without a controller.

@@ -100,7 +100,7 @@ pub(super) async fn start(context: Context, member: Member) {
         }
     });
     let queue = controller.queue.clone();
-    context.drive("work", controller, queue);
+    context.controller_with_queue("work", queue).run(controller);
 }
 
 /// Makes all placed objects the member's own, so that no later hub prunes them.

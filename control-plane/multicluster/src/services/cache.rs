@@ -2,11 +2,7 @@
 
 use std::sync::Arc;
 
-use client::{
-    Context, Informer, Informers, Object, ObjectKey, Queue,
-    driver::{enqueue, enqueue_changes},
-    refs,
-};
+use client::{Context, Controller, Informer, Informers, Object, ObjectKey, Queue, refs};
 use k8s_openapi::api::{core::v1::Service, discovery::v1::EndpointSlice};
 
 use super::{
@@ -47,19 +43,24 @@ impl Cache {
         Self { member, exports: informers.get(), services: informers.get(), slices, published }
     }
 
-    /// Queues a Service when one of its exports changes, here or at the hub, and all of `local` once the hub has answered.
+    /// Builds a controller that reconciles a Service when one of its exports changes, here or at the hub.
+    pub fn controller(&self, context: &Context, name: &'static str, queue: Queue<ObjectKey>) -> Controller {
+        let (for_services, for_slices) = (self.exports.clone(), self.exports.clone());
+        context
+            .controller_with_queue(name, queue)
+            .watches(&self.exports, |change| vec![change.key()])
+            .watches(&self.services, move |change| {
+                Some(change.key()).into_iter().filter(|key| for_services.get(key).is_some()).collect()
+            })
+            .watches(&self.slices, move |change| {
+                let services = change.old.iter().chain(&change.new).filter_map(|slice| service_of(slice));
+                services.filter(|key| for_slices.get(key).is_some()).collect()
+            })
+            .watches(&self.published, |change| change.object().service().into_iter().collect())
+    }
+
+    /// Queues the Services that depend on a cluster when it changes, and all of `local` once the hub has answered.
     pub fn follow<K: Object>(&self, context: &Context, queue: &Queue<ObjectKey>, local: &Informer<K>) {
-        enqueue_changes(&self.exports, queue);
-        let exports = self.exports.clone();
-        enqueue(&self.services, queue, move |change| {
-            Some(change.key()).into_iter().filter(|key| exports.get(key).is_some()).collect()
-        });
-        let exports = self.exports.clone();
-        enqueue(&self.slices, queue, move |change| {
-            let services = change.old.iter().chain(&change.new).filter_map(|slice| service_of(slice));
-            services.filter(|key| exports.get(key).is_some()).collect()
-        });
-        enqueue(&self.published, queue, |change| change.object().service().into_iter().collect());
         let (cache, queued) = (self.clone(), queue.clone());
         self.member.clusters.on_change(move |name| {
             // Every import depends on the pod CIDRs of this cluster.

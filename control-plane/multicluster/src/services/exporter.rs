@@ -33,7 +33,9 @@ pub fn start(context: &Context, cache: Cache) {
             exports.list().iter().for_each(|export| queued.add(ObjectKey::of(&export.metadata)));
         }
     });
-    context.drive("service-export", Exporter { client: context.client.clone(), cache }, queue);
+    cache
+        .controller(context, "service-export", queue)
+        .run(Exporter { client: context.client.clone(), cache });
 }
 
 /// After the cluster has left the set, no export is ready or in conflict.

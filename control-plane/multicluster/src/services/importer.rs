@@ -6,7 +6,7 @@ use async_recursion::async_recursion as boxed;
 use async_trait::async_trait;
 use client::{
     Client, Context, Error, Informer, Object, ObjectKey, Queue, clock,
-    driver::{After, Reconcile, enqueue, enqueue_changes},
+    driver::{After, Reconcile},
     error::chain,
     events::Recorder,
     informer::Change,
@@ -37,13 +37,15 @@ pub fn start(context: &Context, cache: Cache) {
     let (imports, namespaces) =
         (context.informers.get::<ServiceImport>(), context.informers.get::<Namespace>());
     cache.follow(context, &queue, &imports);
-    enqueue_changes(&imports, &queue);
-    enqueue(&cache.services, &queue, imports_of);
-    enqueue(&cache.slices, &queue, imports_of);
     let exports = cache.clone();
-    enqueue(&namespaces, &queue, move |change| exports.exported_in(&change.key().name));
     let (client, recorder) = (context.client.clone(), context.recorder("service-import-controller"));
-    context.drive("service-import", Importer { client, recorder, cache, imports, namespaces }, queue);
+    cache
+        .controller(context, "service-import", queue)
+        .reconciles(&imports)
+        .watches(&cache.services, imports_of)
+        .watches(&cache.slices, imports_of)
+        .watches(&namespaces, move |change| exports.exported_in(&change.key().name))
+        .run(Importer { client, recorder, cache, imports, namespaces });
 }
 
 fn imports_of<K: Object>(change: &Change<K>) -> Vec<ObjectKey> {

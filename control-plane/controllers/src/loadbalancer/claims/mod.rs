@@ -125,7 +125,7 @@ pub(crate) fn start(context: &Context, options: &Options) {
     });
     // The ConfigMap is there also while it is empty, so that administrators can patch it.
     queue.add(());
-    context.drive("traffic-claims", controller, queue);
+    context.controller_with_queue("traffic-claims", queue).run(controller);
 }
 
 #[async_trait]

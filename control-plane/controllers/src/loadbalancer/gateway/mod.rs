@@ -105,7 +105,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
             rings.add(ALL);
         }
     });
-    context.drive("gateway", controller, queue);
+    context.controller_with_queue("gateway", queue).run(controller);
 }
 
 #[async_trait]

@@ -1,0 +1,145 @@
+//! Supervises one plugin during a term: restarts it when it fails, and ends the term when it keeps failing.
+
+use std::sync::Arc;
+
+use futures::FutureExt as _;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use tracing::{error, warn};
+
+use super::{
+    Connection, Context, Leadership, Plugin,
+    grant::{self, Grant},
+    monitor::State,
+};
+use crate::{backoff::Backoff, limits};
+
+/// One plugin.
+pub(super) struct Member {
+    pub(super) plugin: Arc<dyn Plugin>,
+    pub(super) grant: Arc<Grant>,
+    pub(super) connection: Connection,
+    /// The field manager of its writes.
+    pub(super) manager: String,
+    pub(super) leadership: Leadership,
+    /// When it last gave up its Lease.
+    pub(super) resigned_at: Mutex<Option<Instant>>,
+    pub(super) state: Arc<State>,
+}
+
+impl Member {
+    /// Runs the plugin until the term ends. `tried` is cancelled when its rights have been written, or could not be.
+    pub(super) async fn supervise(self: Arc<Self>, term: Context, tried: Option<CancellationToken>) {
+        if let Some(tried) = tried {
+            let in_force = async {
+                tried.cancelled().await;
+                grant::wait_in_force(&self.connection.objects, &self.grant).await;
+            };
+            term.shutdown.run_until_cancelled(in_force).await;
+        }
+        let backoff = Backoff { first: limits::RESTART_FIRST, max: limits::RESTART_MAX };
+        let (mut failures, mut streak) = (0u32, 0u32);
+        while !term.shutdown.is_cancelled() {
+            let began = Instant::now();
+            let context = self.context(&term);
+            let informers = context.informers.clone();
+            let Some(failure) = self.run_once(&term, context).await else { break };
+            failures = if began.elapsed() > limits::RESTART_MAX { 1 } else { failures.saturating_add(1) };
+            streak = if began.elapsed() > limits::STABLE_RUN_MIN { 1 } else { streak.saturating_add(1) };
+            self.state.restarts.inc();
+            if streak >= limits::RESIGN_FAILURES && self.may_resign() {
+                error!(
+                    plugin = self.plugin.name(),
+                    error = failure,
+                    "a plugin keeps failing and gives up its Lease"
+                );
+                *self.resigned_at.lock() = Some(Instant::now());
+                // The plugin stays unhealthy until the elector campaigns again.
+                term.shutdown.cancel();
+                break;
+            }
+            let pause = backoff.jittered(failures);
+            error!(
+                plugin = self.plugin.name(),
+                error = failure,
+                ?pause,
+                "a plugin failed and will be restarted"
+            );
+            term.informers.drop_ended_handlers();
+            term.shutdown.run_until_cancelled(tokio::time::sleep(pause)).await;
+            // The next run knows nothing of this one's writes. On a cache that lacks them it would create the same pods again.
+            let catch_up = async {
+                while let Err(error) = informers.catch_up().await {
+                    warn!(plugin = self.plugin.name(), %error, "cannot restart a plugin until the API answers");
+                    tokio::time::sleep(pause).await;
+                }
+            };
+            if self.is_elected() {
+                term.shutdown.run_until_cancelled(catch_up).await;
+            }
+            *self.state.failure.lock() = None;
+        }
+    }
+
+    fn is_elected(&self) -> bool {
+        self.leadership != Leadership::None
+    }
+
+    fn may_resign(&self) -> bool {
+        match self.leadership {
+            Leadership::Elected => true,
+            Leadership::Group(_) => {
+                self.resigned_at.lock().is_none_or(|at| at.elapsed() >= limits::GROUP_RESIGN_INTERVAL)
+            }
+            Leadership::None => false,
+        }
+    }
+
+    /// Returns why the run failed, or nothing if the term has ended.
+    async fn run_once(&self, term: &Context, context: Context) -> Option<String> {
+        assert_eq!(
+            context.fence().is_some(),
+            self.is_elected(),
+            "C4: an elected plugin writes under a fence"
+        );
+        let (run, shutdown) = (context.run.clone(), context.shutdown.clone());
+        let _abort = (shutdown.clone().drop_guard(), run.aborted.clone().drop_guard());
+        let _running = Running(&self.state);
+        *self.state.current.lock() = Some(run.report.clone());
+        *self.state.informers.lock() = Some(context.informers.clone());
+        let (plugin, own) = (self.plugin.clone(), context.clone());
+        context.spawn_task(async move { plugin.run(own).await }.boxed());
+        let mut failed = run.failure.subscribe();
+        let failed = async move {
+            // The sender lives as long as `run`.
+            let _ = failed.wait_for(|failure| failure.is_some()).await;
+        };
+        shutdown.run_until_cancelled(failed).await;
+        let failure = run.failure.borrow().clone();
+        // A plugin that cancels its own token would otherwise be gone for the rest of the term.
+        let failure = failure.unwrap_or_else(|| "cancelled its own shutdown token".to_owned());
+        let failure = (!term.shutdown.is_cancelled()).then_some(failure);
+        self.state.failure.lock().clone_from(&failure);
+        shutdown.cancel();
+        run.tasks.close();
+        if tokio::time::timeout(limits::STEP_DOWN_TIMEOUT, run.tasks.wait()).await.is_err() {
+            warn!(plugin = self.plugin.name(), "a plugin did not end in time and was stopped");
+        }
+        failure
+    }
+
+    pub(super) fn context(&self, term: &Context) -> Context {
+        term.for_run(self.plugin.name(), &self.manager, &self.connection)
+    }
+}
+
+/// Removes the health and the metrics of a run, however it ends.
+struct Running<'a>(&'a State);
+
+impl Drop for Running<'_> {
+    fn drop(&mut self) {
+        *self.0.current.lock() = None;
+        *self.0.informers.lock() = None;
+    }
+}
