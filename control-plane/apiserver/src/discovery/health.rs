@@ -2,6 +2,7 @@
 
 use std::{sync::atomic::Ordering, time::Duration};
 
+use api::Health;
 use prometheus_text::{Format, Kind, Page};
 
 use super::Handler;
@@ -9,7 +10,11 @@ use crate::{
     context::Context,
     readiness::Readiness,
     reply::{self, Response},
+    request::Attributes,
 };
+
+/// Replaces the reason of a failed check.
+const WITHHELD: &str = "reason withheld";
 
 /// How long a readiness check may take before it counts as failed.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
@@ -62,7 +67,7 @@ pub async fn serve(server: &Readiness, context: &Context) -> Response {
     if !verbose && checks.iter().all(|(_, ok)| *ok) {
         return reply::text(200, "ok");
     }
-    verdict(endpoint, &checks)
+    verdict(endpoint, checks.iter().map(|(name, ok)| (*name, (!ok).then_some(WITHHELD))).collect())
 }
 
 /// `kontiki doctor` compares clocks by the `Date` header. The one that hyper caches stands still after the clock is set back.
@@ -74,10 +79,12 @@ fn alive(now: jiff::Timestamp) -> Response {
     response
 }
 
-fn verdict(endpoint: &str, checks: &[(&str, bool)]) -> Response {
-    let failed = checks.iter().any(|(_, ok)| !ok);
-    let line = |(name, ok): &(&str, bool)| {
-        if *ok { format!("[+]{name} ok\n") } else { format!("[-]{name} failed: reason withheld\n") }
+/// Each check has a name and, if it failed, a reason.
+fn verdict(endpoint: &str, checks: Vec<(&str, Option<&str>)>) -> Response {
+    let failed = checks.iter().any(|(_, failure)| failure.is_some());
+    let line = |(name, failure): &(&str, Option<&str>)| match failure {
+        None => format!("[+]{name} ok\n"),
+        Some(reason) => format!("[-]{name} failed: {reason}\n"),
     };
     let lines: String = checks.iter().map(line).collect();
     match failed {
@@ -86,16 +93,23 @@ fn verdict(endpoint: &str, checks: &[(&str, bool)]) -> Response {
     }
 }
 
-/// `/healthz/plugins`, or one check below it. Anybody may ask, so reasons are withheld.
-pub fn plugins(handler: &Handler, single: &str) -> Response {
+/// `/healthz/plugins`, or one check below it. It needs no credentials, so only users who may get `/metrics` see reasons.
+pub async fn plugins(handler: &Handler, context: &Context, single: &str) -> Response {
+    let metrics = Attributes::of_path(&http::Method::GET, "/metrics");
+    let shows_reasons = !context.who.is_anonymous()
+        && handler.readiness.authorizer.authorize(&context.who, &metrics).await.is_allowed();
     let mut checks: Vec<_> = handler.reports.read().iter().flat_map(|report| report.health()).collect();
     checks.retain(|(name, _)| single.is_empty() || name == single);
     if checks.is_empty() && !single.is_empty() {
         return reply::text(404, "404 page not found\n");
     }
-    let checks: Vec<_> =
-        checks.iter().map(|(name, health)| (name.as_str(), *health == api::Health::Healthy)).collect();
-    verdict("plugins", &checks)
+    let checks = checks.iter().map(|(name, health)| match health {
+        Health::Healthy => (name.as_str(), None),
+        Health::Unhealthy(reason) => {
+            (name.as_str(), Some(if shows_reasons { reason.as_str() } else { WITHHELD }))
+        }
+    });
+    verdict("plugins", checks.collect())
 }
 
 /// The results of all checks as upstream's gauge. They are run for this, so they are never old.

@@ -91,7 +91,7 @@ pub async fn serve(handler: &Handler, context: &Context) -> Reply {
     }
     let answer = match segments.as_slice() {
         [] | [""] => Ok(reply::json(200, &json!({"paths": paths(context)}))),
-        ["healthz", "plugins", name @ ..] => Ok(health::plugins(handler, &name.join("/"))),
+        ["healthz", "plugins", name @ ..] => Ok(health::plugins(handler, context, &name.join("/")).await),
         ["healthz" | "livez" | "readyz", ..] => Ok(health::serve(&handler.readiness, context).await),
         ["version"] => Ok(reply::json(200, &version(context.registry.catalog().version()))),
         ["metrics"] => Ok(metrics(handler)),

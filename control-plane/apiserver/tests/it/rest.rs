@@ -129,6 +129,32 @@ async fn who_has_no_credentials_gets_health_only() {
     assert_eq!(wrong.get("/version").await.code, 401);
 }
 
+#[tokio::test]
+async fn an_unhealthy_plugin_shows_its_reason_only_to_monitoring_and_leaves_the_server_ready() {
+    struct Unhealthy;
+    impl kontiki_apiserver::Report for Unhealthy {
+        fn metrics(&self, _: &mut String) {}
+
+        fn health(&self) -> Vec<(String, api::Health)> {
+            vec![("backup".into(), api::Health::Unhealthy("cannot list secrets".into()))]
+        }
+    }
+    let cluster = Cluster::start().await;
+    cluster.handle.add_report(std::sync::Arc::new(Unhealthy));
+    for (mut client, reason) in [
+        (cluster.admin().await, "cannot list secrets"),
+        (cluster.as_user("bob", &[]).await, "reason withheld"),
+        (cluster.without_certificate().await, "reason withheld"),
+    ] {
+        let response = client.get("/healthz/plugins/backup").await;
+        assert_eq!(response.code, 500);
+        assert_eq!(response.body, format!("[-]backup failed: {reason}\nplugins check failed\n"));
+        for path in ["/healthz", "/livez", "/readyz"] {
+            assert_eq!(client.get(path).await.code, 200, "{path}");
+        }
+    }
+}
+
 /// Invariant C1: what is wrong in every way is refused for the first reason in the order of the checks.
 #[tokio::test]
 async fn a_write_is_judged_in_one_order() {
