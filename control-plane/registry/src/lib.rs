@@ -74,7 +74,10 @@ mod verbs;
 
 pub use admission::pod_security;
 pub use audit::AuditAnnotations;
-pub use catalog::{Catalog, Conversion, Resource, Schema, Subresource};
+pub use catalog::{
+    Catalog, Conversion, Resource, Schema, Subresource,
+    converter::{ConversionFn, Converter},
+};
 pub use contract::{
     Caller, Deleted, Deletion, Encoded, Event, EventKind, FieldValidation, Fields, ListOptions, Listed,
     PatchBody, WatchOptions, WatchStream, WriteOptions, Written,

@@ -1,12 +1,12 @@
 //! What can be set about the registry.
 
-use std::{fmt, sync::Arc};
+use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use api::KubernetesVersion;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-use crate::{admission, pod_security::PodSecurityConfiguration};
+use crate::{Converter, admission, pod_security::PodSecurityConfiguration};
 
 /// Which built-in resources a control plane serves.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -119,6 +119,9 @@ pub struct Options {
     /// The admission plugins; default the built-in ones.
     #[serde(skip)]
     pub admission: admission::Registry,
+    /// One entry for each CustomResourceDefinition that this server was built with, by name. Servers may differ during an upgrade.
+    #[serde(skip)]
+    pub converters: BTreeMap<String, Converter>,
     /// Which built-in resources are served; default all of Kubernetes.
     pub apis: Apis,
     /// Which version of Kubernetes is served; default the newest.
@@ -150,6 +153,7 @@ impl Default for Options {
             default_ingress_class: true,
             disabled_admission_plugins: Vec::new(),
             admission: admission::Registry::default(),
+            converters: BTreeMap::new(),
             apis: Apis::default(),
             version: VersionSource::default(),
             history: crate::past::Options::default(),

@@ -103,7 +103,7 @@ fn read(version: &str, uid: &str, body: &[u8]) -> Result<Vec<Value>, String> {
 }
 
 /// The converted object with the metadata of the original but for labels and annotations.
-fn accept(original: &Value, mut converted: Value, wanted: &str) -> Result<Value, String> {
+pub(super) fn accept(original: &Value, mut converted: Value, wanted: &str) -> Result<Value, String> {
     let version = text(&converted, "/apiVersion");
     if version != wanted {
         return Err(format!("invalid groupVersion (expected {wanted}, received {version})"));

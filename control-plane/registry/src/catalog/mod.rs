@@ -3,6 +3,7 @@
 
 pub(crate) mod conversion;
 pub(crate) mod conversion_review;
+pub(crate) mod converter;
 pub(crate) mod decode;
 mod rows;
 
@@ -78,6 +79,8 @@ pub enum Conversion {
     Rename,
     /// By a webhook of the definition: its `spec.conversion.webhook`.
     Webhook(Arc<Value>),
+    /// By a function in this process.
+    Function(converter::Converter),
 }
 
 /// One served resource in one version.

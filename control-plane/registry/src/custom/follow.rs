@@ -17,7 +17,7 @@ use serde_json::Value;
 
 use super::{cleanup, names, rows::rows};
 use crate::{
-    Resource, clock,
+    Converter, Resource, clock,
     contract::{Event, EventKind, WatchOptions},
     limits, storage,
     strategy::{definition::CLEANUP, rules::text},
@@ -51,7 +51,7 @@ pub(super) const PLURAL: &str = "customresourcedefinitions";
 struct CachedDefinition {
     brief: Value,
     /// What the rows were made from: they are made anew when it changes.
-    made_from: (i64, Value, bool),
+    made_from: (i64, Value, bool, bool),
     rows: Vec<Arc<Resource>>,
 }
 
@@ -142,18 +142,22 @@ impl Follower {
             meta::generation(&settled),
             settled["status"]["acceptedNames"].clone(),
             meta::is_terminating(&settled),
+            Converter::is_required_by(&settled),
         );
         let is_changed = settled["status"] != definition["status"];
         let mut brief = settled.clone();
         take(&mut brief, &["spec", "versions"]);
         let is_served = names::is_true(&settled, "Established");
         let before = self.known.remove(&name).filter(|known| meta::uid(&known.brief) == meta::uid(&brief));
+        let converter = self.core.options.converters.get(&name).cloned().unwrap_or_default();
         let rows = match before {
             Some(known) if known.made_from == made_from => known.rows,
             _ if !is_served => Vec::new(),
-            _ if self.core.options.compile_inline => rows(&settled, revision),
+            _ if self.core.options.compile_inline => rows(&settled, revision, converter),
             // Large schemas take a while.
-            _ => tokio::task::spawn_blocking(move || rows(&settled, revision)).await.unwrap_or_default(),
+            _ => tokio::task::spawn_blocking(move || rows(&settled, revision, converter))
+                .await
+                .unwrap_or_default(),
         };
         self.known
             .insert(name.clone(), CachedDefinition { brief: brief.clone(), made_from, rows: rows.clone() });

@@ -21,6 +21,14 @@ use std::sync::Arc;
 pub(crate) use follow::{current, follow, settled};
 
 /// The rows that a stored definition says it is served by.
-pub(crate) fn established_rows(definition: &serde_json::Value, revision: i64) -> Vec<Arc<crate::Resource>> {
-    if names::is_true(definition, "Established") { rows::rows(definition, revision) } else { Vec::new() }
+pub(crate) fn established_rows(
+    definition: &serde_json::Value,
+    revision: i64,
+    converter: crate::Converter,
+) -> Vec<Arc<crate::Resource>> {
+    if names::is_true(definition, "Established") {
+        rows::rows(definition, revision, converter)
+    } else {
+        Vec::new()
+    }
 }

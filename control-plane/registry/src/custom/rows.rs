@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use super::{embedded::Embedded, resource::CustomResource};
 use crate::{
-    Resource, Subresource,
+    Converter, Resource, Subresource,
     catalog::{Conversion, ScalePaths, Schema, StorageLocation, maturity, prefix},
     strategy::{
         Particulars, Selectable,
@@ -23,7 +23,7 @@ use crate::{
 const VERBS: [&str; 8] = ["delete", "deletecollection", "get", "list", "patch", "create", "update", "watch"];
 
 /// The rows of all served versions. `at`: the revision of the definition. What cannot be compiled was stored before it was checked; it is not served.
-pub(super) fn rows(definition: &Value, at: i64) -> Vec<Arc<Resource>> {
+pub(super) fn rows(definition: &Value, at: i64, converter: Converter) -> Vec<Arc<Resource>> {
     let names = definition.pointer("/status/acceptedNames").unwrap_or(&Value::Null);
     let (group, plural) = (text(definition, "/spec/group"), text(names, "/plural"));
     let kind = |version: &str| GroupVersionKind::new(group, version, text(names, "/kind"));
@@ -58,12 +58,18 @@ pub(super) fn rows(definition: &Value, at: i64) -> Vec<Arc<Resource>> {
     };
     let conversion = match definition.pointer("/spec/conversion") {
         Some(of) if of["strategy"] == "Webhook" => Conversion::Webhook(Arc::new(of["webhook"].clone())),
+        _ if Converter::is_required_by(definition) => Conversion::Function(converter),
         _ => Conversion::Rename,
+    };
+    let is_served = |version: &&Value| {
+        let name = text(version, "/name");
+        let is_unknown = matches!(&conversion, Conversion::Function(own) if !own.versions.contains(name));
+        version["served"] == true && (name == stored || !is_unknown)
     };
     let texts = |field: &str| -> Vec<String> {
         items(names.get(field)).filter_map(|name| name.as_str().map(str::to_owned)).collect()
     };
-    let served = versions().filter(|version| version["served"] == true).filter_map(|version| {
+    let served = versions().filter(is_served).filter_map(|version| {
         let schema = match (&location.declared, text(version, "/name") == stored) {
             (Some(declared), true) => declared.clone(),
             _ => schema(version)?,

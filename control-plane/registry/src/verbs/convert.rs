@@ -15,9 +15,10 @@ use crate::{
     tree::set,
 };
 
-/// Whether the fields of a selection are there only once a webhook has made the version of `row` from what is stored.
+/// Whether the fields of a selection are there only once a conversion has made the version of `row` from what is stored.
 pub(crate) fn is_selected_converted(row: &Resource, selection: &Selection) -> bool {
-    matches!(row.conversion, Conversion::Webhook(_)) && selection.names_declared_fields()
+    matches!(row.conversion, Conversion::Webhook(_) | Conversion::Function(_))
+        && selection.names_declared_fields()
 }
 
 impl Core {
@@ -56,6 +57,7 @@ impl Core {
         }
         match &row.conversion {
             Conversion::Builtin => Ok(object),
+            Conversion::Function(converter) => converter.convert(&object, wanted),
             Conversion::Rename => {
                 set(&mut object, &["apiVersion"], wanted);
                 Ok(object)
@@ -88,9 +90,12 @@ impl Core {
         }
         for at in others {
             let mut tree = objects[at].tree()?;
-            match row.is_custom() {
-                true => set(&mut tree, &["apiVersion"], wanted.as_str()),
-                false => conversion::to_served(row, &mut tree),
+            match &row.conversion {
+                Conversion::Function(converter) => tree = converter.convert(&tree, &wanted)?,
+                Conversion::Rename | Conversion::Webhook(_) => {
+                    set(&mut tree, &["apiVersion"], wanted.as_str())
+                }
+                Conversion::Builtin => conversion::to_served(row, &mut tree),
             }
             objects[at] = encoded(&objects[at], &tree)?;
         }

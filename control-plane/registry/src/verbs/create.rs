@@ -18,7 +18,7 @@ use crate::{
 /// See [`crate::Registry::create`].
 pub(crate) async fn create(call: Call<'_>, mut body: Value) -> Result<Written, Status> {
     let Call { core, caller, target, options } = call;
-    let row = core.row(&target.scope)?;
+    let row = core.row_for_write(&target.scope).await?;
     match (row.group.as_str(), row.plural.as_str(), target.subresource.as_str()) {
         ("", "bindings", "") | ("", "pods", "binding") => {
             return binding::bind(call, body).await;

@@ -9,6 +9,7 @@ mod conversions;
 pub(crate) mod convert;
 pub(crate) mod core;
 pub(crate) mod create;
+mod definition;
 pub(crate) mod delete;
 pub(crate) mod delete_collection;
 mod eviction;

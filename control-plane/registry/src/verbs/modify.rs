@@ -96,6 +96,9 @@ impl<F: FnMut(&Value) -> Result<Proposal, Status> + Send> attempts::Write for Ch
 
     async fn attempt(&mut self, current: &Encoded, fresh: bool) -> Result<Attempt<Written>, Status> {
         let Modify { call: Call { core, caller, target, options }, row, facet } = self.of;
+        if row.is_custom() {
+            Box::pin(core.check_schema_covers(&target.scope, row, current.revision)).await?;
+        }
         let (now, said) = (clock::now(), &self.said);
         let write =
             Write { core, caller, row, target, options, facet, now: &now, applied: false, warnings: said };

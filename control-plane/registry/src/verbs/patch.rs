@@ -24,7 +24,7 @@ use crate::{
 /// See [`crate::Registry::patch`].
 pub(crate) async fn patch(call: Call<'_>, mut body: PatchBody) -> Result<Written, Status> {
     let Call { core, target, options, .. } = call;
-    let row = core.row(&target.scope)?;
+    let row = core.row_for_write(&target.scope).await?;
     let facet = Facet::of(&row, &target.subresource)?;
     if row.location.is_none() || !row.serves("patch") {
         return Err(Status::method_not_allowed(&row.group_resource(), "patch"));

@@ -9,7 +9,7 @@ use crate::{catalog::decode, contract::Written, limits};
 /// See [`crate::Registry::update`].
 pub(crate) async fn update(call: Call<'_>, mut body: Value) -> Result<Written, Status> {
     let Call { core, target, options, .. } = call;
-    let row = core.row(&target.scope)?;
+    let row = core.row_for_write(&target.scope).await?;
     let facet = Facet::of(&row, &target.subresource)?;
     if row.location.is_none() || !row.serves("update") {
         return Err(Status::method_not_allowed(&row.group_resource(), "update"));

@@ -311,3 +311,24 @@ async fn a_strategic_patch_of_the_scale_may_name_the_kind_of_the_parent() {
     let scale = world.patch(&target, PatchBody::Strategic(patch)).await.unwrap();
     assert_eq!((&scale["kind"], &scale["spec"]["replicas"]), (&json!("Scale"), &json!(4)));
 }
+
+#[tokio::test]
+async fn a_write_waits_until_a_changed_definition_is_compiled() {
+    let mut options = registry::Options::default();
+    options.converters.insert("boats.example.com".to_owned(), registry::Converter::default());
+    let world = crate::support::with_options(options).await;
+    world.populate().await;
+    let mut versions = world.define().await["spec"]["versions"].take();
+    for field in (0..10).map(|number| format!("field{number}")) {
+        versions[0]["schema"]["openAPIV3Schema"]["properties"]["spec"]["properties"][&field] =
+            json!({"type": "string"});
+        world
+            .merge(&definitions("boats.example.com"), json!({"spec": {"versions": versions}}))
+            .await
+            .unwrap();
+        let mut object = boat(&field, json!({"sail": "gaff"}));
+        object["spec"][&field] = "new".into();
+        let created = world.create_at(&boats("v1", ""), object).await.unwrap();
+        assert_eq!(created["spec"][&field], "new");
+    }
+}

@@ -1,0 +1,59 @@
+//! Prevents a write from pruning fields with an outdated schema (invariant C3).
+//!
+//! Each server compiles CustomResourceDefinitions in the background, so another server may already accept a new field. Reads never
+//! prune, and need no such check.
+
+use std::sync::Arc;
+
+use api::{Status, objects::Scope};
+
+use super::Core;
+use crate::{Resource, limits, storage};
+
+impl Core {
+    /// The row with which to decode a write. Waits for a definition that is being compiled.
+    pub(super) async fn row_for_write(&self, scope: &Scope) -> Result<Arc<Resource>, Status> {
+        let row = self.row(scope)?;
+        if !row.is_custom() {
+            return Ok(row);
+        }
+        let name = row.group_resource().to_string();
+        if self.options.converters.contains_key(&name) {
+            // The clients of an embedding service use a new field as soon as one upgraded server has started.
+            Box::pin(self.storage.catch_up()).await?;
+        }
+        Box::pin(self.definition_compiled(&name)).await?;
+        self.row(scope)
+    }
+
+    /// Fails with a retryable status if an object of this revision may have been written with a newer schema than that of `row`.
+    pub(super) async fn check_schema_covers(
+        &self,
+        scope: &Scope,
+        row: &Resource,
+        revision: i64,
+    ) -> Result<(), Status> {
+        self.storage.wait_for(revision).await?;
+        let name = row.group_resource().to_string();
+        self.definition_compiled(&name).await?;
+        let declared_at = |row: &Resource| row.location.as_ref().map(|location| location.declared_at);
+        let newest = self.row(scope)?;
+        if declared_at(&newest) == declared_at(row) {
+            return Ok(());
+        }
+        Err(Status::too_many_requests(format!("the definition of {name} changed during the request"), 1))
+    }
+
+    /// Waits until the catalog reflects the cached revision of one definition.
+    async fn definition_compiled(&self, name: &str) -> Result<(), Status> {
+        let Some(cache) = self.cache_of("apiextensions.k8s.io", "v1", "customresourcedefinitions") else {
+            return Ok(());
+        };
+        cache.wait_filled(limits::CACHE_FILL_MAX).await?;
+        let revision = cache.get("", name).map_or(0, |definition| definition.revision);
+        let mut followed = self.followed.subscribe();
+        let compiled = followed.wait_for(|at| *at >= revision);
+        let is_compiled = tokio::time::timeout(limits::DEFINITIONS_WAIT_MAX, compiled).await.is_ok();
+        if is_compiled { Ok(()) } else { Err(storage::behind()) }
+    }
+}
