@@ -18,12 +18,10 @@ use operations::{
 };
 use registry::{Apis, admission::AdmissionPlugin};
 use scheduler::SchedulerPlugin;
-use serde::Serialize;
-use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    ControlPlane, Error, Host, Options, Peer, built_in,
+    ControlPlane, Crd, Error, Host, Options, Peer, built_in,
     limits::CLUSTER_SERVERS_MAX,
     start::{self, Plan},
     startup::{Deadline, Progress, Startup, Timeout},
@@ -65,7 +63,7 @@ pub struct Builder {
     start_timeout: Timeout,
     serving_certificate: Option<(Pem, Pem)>,
     authenticator: Option<Arc<dyn Authenticator>>,
-    crds: Vec<Result<Value, Arc<serde_json::Error>>>,
+    crds: Vec<Crd>,
     plugins: Vec<Arc<dyn Plugin>>,
     admission: Vec<Arc<dyn AdmissionPlugin>>,
     scheduler_plugins: Vec<Arc<dyn SchedulerPlugin>>,
@@ -136,12 +134,12 @@ impl Builder {
         Self { keys: Some(keys), ..self }
     }
 
-    /// Installs a CustomResourceDefinition, given as anything that serializes to one.
+    /// Installs a CustomResourceDefinition, given as a [`Crd`] or as anything that serializes to one.
     ///
-    /// It is applied at every start, so the server that started last decides what the definition is. Plugins start once it is
-    /// established.
-    pub fn crd(mut self, crd: impl Serialize) -> Self {
-        self.crds.push(serde_json::to_value(crd).map_err(Arc::new));
+    /// It is merged into the stored definition at every start. New fields and versions take effect at once, and omitted ones are kept.
+    /// The storage version and validation change once all members have the same definition. Plugins start once it is established.
+    pub fn crd(mut self, crd: impl Into<Crd>) -> Self {
+        self.crds.push(crd.into());
         self
     }
 
@@ -291,8 +289,7 @@ impl Builder {
         }
         let options = self.join_cluster(options, in_memory).await?;
         options.validate()?;
-        let crds: Result<Vec<Value>, _> = std::mem::take(&mut self.crds).into_iter().collect();
-        let crds = crds.map_err(|why| Error::Options(format!("a CRD cannot be serialized: {why}")))?;
+        let crds = self.crds.drain(..).map(Crd::build).collect::<Result<Vec<_>, _>>()?;
         let mut admission = registry::admission::Registry::default();
         for plugin in std::mem::take(&mut self.admission) {
             admission.register(plugin).map_err(Error::options)?;

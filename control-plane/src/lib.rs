@@ -20,7 +20,7 @@
 //! | to | call | with |
 //! |---|---|---|
 //! | keep state, and replicate it | [`data_dir`](Builder::data_dir), [`create_cluster`](Builder::create_cluster), [`join`](Builder::join) | |
-//! | add a kind | [`crd`](Builder::crd) | anything that serializes to a CustomResourceDefinition |
+//! | add a kind | [`crd`](Builder::crd) | a [`Crd`], or anything that serializes to a CustomResourceDefinition |
 //! | run a controller | [`plugin`](Builder::plugin) | a [`Plugin`] |
 //! | check or change writes | [`admission`](Builder::admission) | an [`AdmissionPlugin`] |
 //! | place pods | [`scheduler_plugin`](Builder::scheduler_plugin) | a [`SchedulerPlugin`] |
@@ -121,6 +121,7 @@ pub use builder::Builder;
 pub use cloud::CloudProvider;
 pub use component::Component;
 pub use control_plane::ControlPlane;
+pub use crds::Crd;
 pub use error::Error;
 pub use host::Host;
 #[cfg(feature = "kube")]

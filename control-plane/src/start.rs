@@ -20,7 +20,6 @@ use operations::{
     upgrade,
 };
 use registry::Registry;
-use serde_json::Value;
 use store_client::Kv;
 use tokio_util::sync::CancellationToken;
 use tracing::info;
@@ -48,7 +47,7 @@ pub(crate) struct Plan {
     pub(crate) host: Option<Host>,
     /// The socket of `listen_peer`, if it had to be bound before the other servers could be told its port.
     pub(crate) peer_listener: Option<TcpListener>,
-    pub(crate) crds: Vec<Value>,
+    pub(crate) crds: Vec<crds::Definition>,
     pub(crate) plugins: Vec<Arc<dyn Plugin>>,
     pub(crate) admission: registry::admission::Registry,
     pub(crate) backups: Option<backup::Options>,
@@ -235,6 +234,7 @@ pub(crate) async fn start(mut plan: Plan, startup: &mut Startup) -> Result<Contr
     let data_dir = on_disk.map(|_| options.data_dir.clone());
     let logging = log_progress(progress.clone(), is_bootstrapped.clone(), stop.clone());
     tasks.spawn("the startup log", logging.map(Ok).boxed());
+    let crds = crds::Installer { definitions: crds, server_name: options.name.clone(), store: store.clone() };
     let bootstrapping = async move {
         let version = registry.catalog().version();
         let Some(created) =
@@ -287,7 +287,7 @@ async fn bootstrap(
     dns_address: Option<IpAddr>,
     progress: &Progress,
     api: &apiserver::Handle,
-    crds: Vec<Value>,
+    crds: crds::Installer,
 ) -> Result<(), Error> {
     let mut said = false;
     // This can fail only while the store has no leader.
@@ -307,14 +307,10 @@ async fn bootstrap(
         tokio::time::sleep(START_RETRY).await;
     }
     progress.enter(StartStage::Crds);
-    if crds.is_empty() {
+    if crds.definitions.is_empty() {
         return Ok(());
     }
-    let objects = as_admin(api);
-    for crd in crds {
-        crds::install(&objects, crd).await?;
-    }
-    Ok(())
+    crds.run(&as_admin(api)).await
 }
 
 async fn create_defaults(registry: &Registry, dns_address: Option<IpAddr>) -> Result<(), Status> {
@@ -330,6 +326,7 @@ fn registry_options(plan: &Plan) -> Result<registry::Options, Error> {
         compile_inline: plan.host.is_some(),
         apis: options.apis,
         admission: plan.admission.clone(),
+        converters: plan.crds.iter().map(|crd| (crd.name.clone(), crd.converter.clone())).collect(),
         service_cidrs: options.service_cidr.iter().collect(),
         cluster_domain: options.domain.clone(),
         pod_security: options.pod_security.clone(),

@@ -40,6 +40,7 @@ k8s_openapi::k8s_if_le_1_36! {
 pub mod attachments;
 pub mod backoff;
 pub mod clock;
+pub mod crd;
 pub mod driver;
 pub mod election;
 pub mod error;

@@ -1,7 +1,7 @@
 //! Applies the objects that a cluster set needs, in order.
 
 use api::{
-    GroupVersionResource, Status,
+    GroupVersionResource, Reason, Status,
     objects::{PatchType, Target},
 };
 use client::{Client, Error};
@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::{Part, limits};
 
-/// The same for commands and all servers, so that a field which a new version lacks is removed.
+/// The same for commands and all servers, so that a field which a new version lacks is removed, except from the schema of a CRD.
 const FIELD_MANAGER: &str = "kontiki-clusterset";
 
 /// The documents of a part.
@@ -45,15 +45,22 @@ async fn apply_one(client: &Client, object: &Value) -> Result<Value, Status> {
     let resource = GroupVersionResource::new(group, version, &served.resource.resource);
     let target = Target::new(resource, api::meta::namespace(object), api::meta::name(object));
     let patch = PatchType::Apply { force: true };
-    let mut body =
-        client.objects().patch(&target, patch, object.to_string().into(), client.write_options()).await?;
+    let is_crd = text("kind") == "CustomResourceDefinition";
     let deadline = tokio::time::Instant::now() + limits::STEP_TIMEOUT;
+    let mut body = loop {
+        let desired = if is_crd { widened(client, &target, object).await? } else { object.clone() };
+        match client.objects().patch(&target, patch, desired.to_string().into(), client.write_options()).await
+        {
+            Err(status)
+                if is_crd && status.is(Reason::Conflict) && tokio::time::Instant::now() < deadline => {}
+            applied => break applied?,
+        }
+        tokio::time::sleep(limits::POLL_PERIOD).await;
+    };
     loop {
         let stored: Value = serde_json::from_slice(&body).map_err(Status::internal)?;
         let mut conditions = stored["status"]["conditions"].as_array().into_iter().flatten();
-        if text("kind") != "CustomResourceDefinition"
-            || conditions.any(|one| one["type"] == "Established" && one["status"] == "True")
-        {
+        if !is_crd || conditions.any(|one| one["type"] == "Established" && one["status"] == "True") {
             return Ok(stored);
         }
         if tokio::time::Instant::now() > deadline {
@@ -62,6 +69,18 @@ async fn apply_one(client: &Client, object: &Value) -> Result<Value, Status> {
         tokio::time::sleep(limits::POLL_PERIOD).await;
         body = client.objects().get(&target).await?;
     }
+}
+
+/// The CRD with the fields and versions that a newer server has stored, conditional on the stored resource version.
+async fn widened(client: &Client, target: &Target, crd: &Value) -> Result<Value, Status> {
+    let mut crd = crd.clone();
+    let stored: Value = match client.objects().get(target).await {
+        Err(status) if status.is(Reason::NotFound) => return Ok(crd),
+        body => serde_json::from_slice(&body?).map_err(Status::internal)?,
+    };
+    client::crd::widen(&mut crd, &stored).map_err(|why| Status::bad_request(why.to_string()))?;
+    crd["metadata"]["resourceVersion"] = api::meta::resource_version(&stored).into();
+    Ok(crd)
 }
 
 #[cfg(test)]

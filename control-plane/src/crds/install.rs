@@ -1,0 +1,119 @@
+//! Stores the definitions of a starting server. Several servers may do so at once.
+
+use api::{
+    GroupVersionResource, Reason, Status,
+    objects::{Objects, Target, WriteOptions},
+};
+use serde_json::Value;
+use tokio::time::{sleep, timeout};
+use tracing::info;
+
+use super::{
+    Definition,
+    plan::{self, Membership},
+};
+use crate::{
+    Error,
+    limits::{CRD_POLL, CRD_TIMEOUT, START_RETRY},
+};
+
+const FIELD_MANAGER: &str = "kontiki-builder";
+
+/// Installs definitions on behalf of one server.
+pub(crate) struct Installer {
+    pub(crate) definitions: Vec<Definition>,
+    /// Identifies the server if it is not a member of the store.
+    pub(crate) server_name: String,
+    pub(crate) store: Option<store::Handle>,
+}
+
+impl Installer {
+    /// Merges each definition into the stored one, and waits until this server serves its resource.
+    pub(crate) async fn run(&self, objects: &dyn Objects) -> Result<(), Error> {
+        for own in &self.definitions {
+            let mut last = "the API did not answer".to_owned();
+            let attempts = async {
+                loop {
+                    let Err(status) = self.attempt(objects, own, &mut last).await else { return true };
+                    last = status.message;
+                    if !matches!(status.code, 404 | 409 | 429 | 500..) {
+                        return false;
+                    }
+                    sleep(START_RETRY).await;
+                }
+            };
+            let is_installed = timeout(CRD_TIMEOUT, attempts).await.unwrap_or(false);
+            if !is_installed {
+                return Err(Error::Crd { name: own.name.clone(), why: last });
+            }
+        }
+        Ok(())
+    }
+
+    async fn attempt(
+        &self,
+        objects: &dyn Objects,
+        own: &Definition,
+        last: &mut String,
+    ) -> Result<(), Status> {
+        let resource = GroupVersionResource::new("apiextensions.k8s.io", "v1", "customresourcedefinitions");
+        let target = Target::new(resource, "", own.name.as_str());
+        let mut stored = self.write(objects, &target, own).await?;
+        let (current, desired) = (plan::storage_version(&stored), plan::storage_version(&own.manifest));
+        if current != desired {
+            info!(crd = own.name, current, desired, "keeping the storage version of another release");
+        }
+        "it did not become established".clone_into(last);
+        while !is_established(&stored)? {
+            sleep(CRD_POLL).await;
+            stored = parse(&objects.get(&target).await?)?;
+        }
+        // Another server may have established it. Discovery is consistent, so it waits until this one has caught up.
+        objects.discover().await?;
+        Ok(())
+    }
+
+    async fn write(&self, objects: &dyn Objects, target: &Target, own: &Definition) -> Result<Value, Status> {
+        let options = WriteOptions { field_manager: FIELD_MANAGER.to_owned(), ..WriteOptions::default() };
+        let new = plan::create(own, &self.membership().own).to_string();
+        // Validates the whole definition even if it exists, so a mistake stops the first member of a rollout and not the last.
+        let dry_run = WriteOptions { dry_run: true, ..options.clone() };
+        match objects.create(target, new.clone().into(), &dry_run).await {
+            Err(status) if !status.is(Reason::AlreadyExists) => return Err(status),
+            _ => {}
+        }
+        let stored = match objects.get(target).await {
+            Err(status) if status.is(Reason::NotFound) => {
+                return parse(&objects.create(target, new.into(), &options).await?);
+            }
+            stored => parse(&stored?)?,
+        };
+        // After the linearizable read, so that the membership is at least as new as the digests.
+        let next = plan::update(own, &stored, &self.membership())
+            .map_err(|why| Status::bad_request(why.to_string()))?;
+        parse(&objects.update(target, next.to_string().into(), &options).await?)
+    }
+
+    /// Members are identified by ID, because a replacement may reuse a name with another release.
+    fn membership(&self) -> Membership {
+        let Some(store) = &self.store else { return Membership { own: self.server_name.clone(), all: None } };
+        let all = store.raft().status().members.keys().map(ToString::to_string).collect();
+        Membership { own: store.member_id().to_string(), all: Some(all) }
+    }
+}
+
+fn parse(body: &[u8]) -> Result<Value, Status> {
+    serde_json::from_slice(body).map_err(Status::internal)
+}
+
+/// Fails if its names belong to another definition, for then it never will be.
+fn is_established(crd: &Value) -> Result<bool, Status> {
+    let conditions = crd["status"]["conditions"].as_array().map(Vec::as_slice).unwrap_or_default();
+    let find = |kind: &str, status: &str| {
+        conditions.iter().find(|condition| condition["type"] == kind && condition["status"] == status)
+    };
+    match find("NamesAccepted", "False") {
+        Some(refusal) => Err(Status::bad_request(refusal["message"].as_str().unwrap_or_default())),
+        None => Ok(find("Established", "True").is_some()),
+    }
+}
