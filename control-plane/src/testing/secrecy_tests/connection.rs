@@ -1,6 +1,6 @@
 //! HTTP/2 over TLS to a port of this machine.
 
-use std::{net::Ipv4Addr, sync::Arc};
+use std::{net::Ipv4Addr, sync::Arc, time::Duration};
 
 use apiserver::pki::Issued;
 use bytes::Bytes;
@@ -9,9 +9,12 @@ use http_body_util::Full;
 use http_client::tls::Trust;
 use hyper::{body::Incoming, client::conn::http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use tokio::net::TcpStream;
+use tokio::{net::TcpStream, time::timeout};
 use tokio_rustls::TlsConnector;
 
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+
+#[derive(Clone)]
 pub(super) struct Connection {
     pub(super) origin: String,
     sender: http2::SendRequest<Full<Bytes>>,
@@ -37,8 +40,18 @@ impl Connection {
         Ok(Self { origin: format!("https://localhost:{port}"), sender })
     }
 
-    pub(super) async fn send(&mut self, mut request: Request<Bytes>) -> anyhow::Result<Response<Incoming>> {
-        *request.uri_mut() = format!("{}{}", self.origin, request.uri()).parse().unwrap();
-        Ok(self.sender.send_request(request.map(Full::new)).await?)
+    pub(super) async fn send(&mut self, request: Request<Bytes>) -> anyhow::Result<Response<Incoming>> {
+        self.clone().send_last(request).await
+    }
+
+    /// Sends a request on a connection that the server may be closing. Panics on a timeout, which is not a refusal.
+    pub(super) async fn send_last(self, mut request: Request<Bytes>) -> anyhow::Result<Response<Incoming>> {
+        let Self { origin, mut sender } = self;
+        let uri = format!("{origin}{}", request.uri());
+        *request.uri_mut() = uri.parse().unwrap();
+        let response = sender.send_request(request.map(Full::new));
+        // A request that is queued while hyper's connection task exits fails only when the last sender is dropped.
+        drop(sender);
+        Ok(timeout(RESPONSE_TIMEOUT, response).await.unwrap_or_else(|_| panic!("no response from {uri}"))?)
     }
 }

@@ -31,7 +31,7 @@ async fn c9_no_rpc_of_the_store_leaks_a_secret() {
         let request = http::Request::post(rpc).header("content-type", "application/grpc");
         Connection::open(port, pki.store_ca(), client)
             .await?
-            .send(request.body(grpc_frame(message)).unwrap())
+            .send_last(request.body(grpc_frame(message)).unwrap())
             .await
     };
 
