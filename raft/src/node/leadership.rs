@@ -11,6 +11,15 @@ use crate::member::{Leadership, Member, MemberId};
 use crate::metrics::Metrics;
 use crate::network::Peers;
 
+/// Publishes that no leader is known when it is dropped, which also covers an aborted task.
+struct Publisher(watch::Sender<Leadership>);
+
+impl Drop for Publisher {
+    fn drop(&mut self) {
+        self.0.send_modify(|known| *known = Leadership { leader: None, is_self: false, ..*known });
+    }
+}
+
 /// Works until the group has ended.
 pub(super) async fn follow(
     group: Arc<Group>,
@@ -18,6 +27,7 @@ pub(super) async fn follow(
     leadership: watch::Sender<Leadership>,
     metrics: Metrics,
 ) {
+    let publisher = Publisher(leadership);
     let mut changes = group.leadership.changes();
     let (mut last_leader, mut before) = (None, Leadership::default());
     loop {
@@ -35,13 +45,12 @@ pub(super) async fn follow(
         }
         log_change(before, now, &members, group.consensus.id);
         before = now;
-        leadership.send_if_modified(|known| {
+        publisher.0.send_if_modified(|known| {
             let modified = *known != now;
             *known = now;
             modified
         });
         if changes.next().await.is_err() {
-            leadership.send_replace(Leadership { leader: None, is_self: false, ..now });
             return;
         }
     }

@@ -17,7 +17,7 @@ impl Group {
             metrics.replication.iter().flatten().map(|(id, matched)| (MemberId(*id), index(matched)));
         let answering = metrics.heartbeat.iter().flatten().map(|(id, _)| *id);
         let answering = answering.filter(|id| consensus.is_answering(&metrics, *id));
-        let in_contact = self.leadership.contact().is_in_contact();
+        let in_contact = self.leadership.contact().is_in_contact() && !self.ending.is_cancelled();
         Status {
             id: consensus.id,
             cluster_id: self.cluster_id,
