@@ -1,13 +1,13 @@
-//! Embeds a replicated store of three members in one process, and watches a prefix through the library's handle.
+//! Embeds a replicated store of three members in one process, and uses its keys, locks, elections and membership.
 //!
 //! In production each member is a process of its own, on a machine of its own; the calls are the same. Run it with
 //! `cargo run --release -p kontiki --example embedded_store`. A service that needs only the store depends on `kontiki-store`, and
 //! imports the same names from there.
 
-use std::{collections::BTreeMap, net::TcpListener};
+use std::{collections::BTreeMap, net::TcpListener, time::Duration};
 
 use futures::StreamExt;
-use kontiki::store::{KeyRange, Kv, Listeners, Op, Options, Revision, Server, Txn, Watch, WatchMessage};
+use kontiki::store::{Listeners, LockError, Options, Server};
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
@@ -16,38 +16,49 @@ async fn main() -> anyhow::Result<()> {
     let (first, second, third) = (servers[0].handle(), servers[1].handle(), servers[2].handle());
 
     // ANCHOR: use
-    // Watch on the second member ...
-    let watch =
-        Watch { keys: KeyRange::prefix("fruit/"), start: Revision(0), prev_kv: false, progress: false };
-    let mut changes = second.watch(watch).await?;
+    let mut changes = second.watch_prefix("fruit/", None).await?;
 
-    // ... write on the first and the third: any member takes writes, followers forward them.
-    for (member, key, value) in
-        [(&first, "fruit/apple", "red"), (&third, "fruit/plum", "blue"), (&first, "stone/onyx", "black")]
-    {
-        let written = member.txn(Txn { success: vec![Op::put(key, value)], ..Txn::default() }).await?;
-        println!("wrote {key} at revision {}", written.revision.0);
+    // Any member accepts writes. Followers forward them to the leader.
+    first.put("fruit/apple", "red").await?;
+    first.put("stone/onyx", "black").await?;
+    third.put("fruit/plum", "blue").await?;
+    assert!(second.get("stone/onyx").await?.is_some_and(|kv| kv.value == "black"));
+    second.delete("stone/onyx").await?;
+
+    for expected in ["fruit/apple", "fruit/plum"] {
+        let change = changes.next().await.expect("a watch ends only after an error")?;
+        assert_eq!(change.kv.key, expected);
+        println!("saw {expected} = {}", String::from_utf8_lossy(&change.kv.value));
     }
     // ANCHOR_END: use
 
-    // Both changes of the prefix arrive in order; the stone does not.
-    let mut seen = Vec::new();
-    while seen.len() < 2 {
-        let message = changes.next().await.ok_or_else(|| anyhow::anyhow!("the watch ended"))??;
-        if let WatchMessage::Changes { changes, .. } = message {
-            for change in changes {
-                let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-                println!(
-                    "saw {} = {} at revision {}",
-                    text(&change.kv.key),
-                    text(&change.kv.value),
-                    change.kv.mod_revision.0
-                );
-                seen.push(text(&change.kv.key));
-            }
-        }
+    // ANCHOR: lock
+    let session = first.session(Duration::from_secs(15)).await?;
+    let lock = session.lock("locks/harvest").await?;
+    println!("locked with fencing token {}", lock.fencing_token().0);
+    lock.put("fruit/apple", "picked").await?;
+
+    // Once the session has ended, the store rejects the former holder's writes.
+    session.close().await?;
+    assert!(matches!(lock.put("fruit/plum", "picked").await, Err(LockError::Lost)));
+    // ANCHOR_END: lock
+
+    // ANCHOR: election
+    let session = second.session(Duration::from_secs(15)).await?;
+    let leadership = session.campaign("elections/gardener", "b").await?;
+    assert!(third.election_leader("elections/gardener").await?.is_some_and(|kv| kv.value == "b"));
+    tokio::select! {
+        () = leadership.lost() => println!("no longer the leader"),
+        written = leadership.put("fruit/pear", "planted") => println!("planted at revision {}", written?.0),
     }
-    anyhow::ensure!(seen == ["fruit/apple", "fruit/plum"], "changes came in the wrong order: {seen:?}");
+    leadership.release().await?;
+    // ANCHOR_END: election
+
+    // ANCHOR: members
+    for member in first.members().list().await? {
+        println!("member {} at {}", member.name, member.peer_url);
+    }
+    // ANCHOR_END: members
 
     for server in servers {
         server.stop().await?;

@@ -6,14 +6,13 @@
 //! speaks the etcd v3 gRPC API to everybody else.
 //!
 //! ```
-//! use kontiki_store::{Kv, Op, Options, Server, Txn};
+//! use kontiki_store::{Options, Server};
 //!
 //! #[tokio::main]
 //! async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //!     let server = Server::start(Options::in_memory()).await?;
-//!     let put = Txn { success: vec![Op::put("greeting", "hello")], ..Txn::default() };
-//!     let written = server.handle().txn(put).await?;
-//!     println!("written at revision {}", written.revision.0);
+//!     let revision = server.handle().put("greeting", "hello").await?;
+//!     println!("written at revision {}", revision.0);
 //!     Ok(server.stop().await?)
 //! }
 //! ```
@@ -39,7 +38,7 @@
 //! ```no_run
 //! # async fn member(name: &str) -> Result<(), Box<dyn std::error::Error>> {
 //! use std::collections::BTreeMap;
-//! use kontiki_store::{CancellationToken, Kv, Op, Options, Server, Txn};
+//! use kontiki_store::{CancellationToken, Options, Server};
 //!
 //! let url = |name| (format!("{name}"), format!("http://{name}.example:2380"));
 //! let members = BTreeMap::from(["a", "b", "c"].map(url));
@@ -49,7 +48,7 @@
 //! })
 //! .await?;
 //! let state = server.handle();
-//! state.txn(Txn { success: vec![Op::put("greeting", "hello")], ..Txn::default() }).await?;
+//! state.put("greeting", "hello").await?;
 //! // Returns when the member has stopped, or had to because its disk failed: then the process ends, too.
 //! let stop = CancellationToken::new();
 //! server.run(stop).await?;
@@ -116,7 +115,9 @@ mod x509;
 pub use auth::jwt::Settings as JwtSettings;
 pub use data_dir::{UnsupportedFormat, check_format};
 pub use error::Error;
-pub use member::{Handle, Seams, Sizes};
+pub use member::{
+    ChangeStream, Handle, Lock, LockError, MemberStatus, MembershipError, Seams, Session, Sizes,
+};
 pub use options::{AllowedClients, ClusterState, Options, Tls, TlsFiles, TlsVersion, TlsVersions, TokenKind};
 pub use process::{run_to_end, runtime, stderr, until_asked_to_stop};
 pub use raft::LOG_FILTER as RAFT_LOG_FILTER;
@@ -125,6 +126,8 @@ pub use server::{Listeners, Server};
 // What the signatures above name, so that this crate is the only dependency.
 pub use bytes::Bytes;
 pub use raft;
-pub use store_client::{self as client, KeyRange, Kv, Op, Revision, Txn, Watch, WatchMessage};
+pub use store_client::{
+    self as client, Change, ChangeKind, KeyRange, KeyValue, Kv, Op, Revision, Txn, Watch, WatchMessage,
+};
 pub use tokio_util::sync::CancellationToken;
 pub use tonic::service::Routes;

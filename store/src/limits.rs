@@ -337,6 +337,15 @@ pub const UNDELETE_EXAMPLES: usize = 5;
 /// Seconds of a lease that a lock or an election grants to a caller who brought none; etcd's value for a session.
 pub const SESSION_TTL_S: i64 = 60;
 
+/// Delay before a session retries a request. Several attempts fit into the shortest time to live.
+pub const SESSION_RETRY_INTERVAL: Duration = Duration::from_millis(200);
+
+/// How long a stopping member waits for reads in progress, which may scan the whole database, before it reports an error.
+pub const ENGINE_CLOSE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How often a stopping member checks whether those reads have finished.
+pub const ENGINE_CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(5);
+
 /// Time between two looks at what the members' programs know, while some level is not used yet.
 pub const LEVEL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -209,6 +209,11 @@ pub trait Engine: Send + Sync + 'static {
 
     /// Bytes of disk that the content takes, roughly.
     fn size_bytes(&self) -> u64;
+
+    /// Waits for existing readers and releases the engine's files, if it has any. Later calls may fail. Blocks.
+    fn close(&self) -> Result<(), Error> {
+        Ok(())
+    }
 }
 
 /// Reads an engine. It is not a snapshot: each call sees what was written before it.

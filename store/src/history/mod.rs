@@ -22,7 +22,7 @@ use tokio::sync::mpsc;
 
 use crate::auth::authorization::Access;
 use crate::limits::{DIFF_BYTES_PER_PIECE, DIFF_PIECES_IN_FLIGHT, DIFFS_MAX};
-use crate::member::{Handle, retry_if_auth_changes, send_or_give_up};
+use crate::member::{Handle, retry_if_auth_changes};
 use crate::mvcc::diff::Difference;
 use crate::mvcc::times::RevisionTime;
 pub use error::Error;
@@ -121,7 +121,7 @@ impl History<'_> {
                 Ok(()) => drop(batcher.flush()),
                 // It does not matter if nobody reads any more.
                 Err(error) => {
-                    let _nobody_reads = send_or_give_up(&sender, Err(error));
+                    let _nobody_reads = member.send_or_give_up(&sender, Err(error));
                 }
             }
         });
@@ -151,10 +151,10 @@ impl Batcher<'_> {
         let piece = std::mem::take(&mut self.piece);
         // The caller may have lost the right to read these keys while they were read.
         if let Err(denied) = self.member.auth().check_keys_once(self.keys, Access::Read) {
-            let _nobody_reads = send_or_give_up(self.sender, Err(denied));
+            let _nobody_reads = self.member.send_or_give_up(self.sender, Err(denied));
             return ControlFlow::Break(());
         }
-        if piece.is_empty() || send_or_give_up(self.sender, Ok(piece)).is_continue() {
+        if piece.is_empty() || self.member.send_or_give_up(self.sender, Ok(piece)).is_continue() {
             return ControlFlow::Continue(());
         }
         ControlFlow::Break(())

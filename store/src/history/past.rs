@@ -27,6 +27,7 @@ impl Past for Handle {
     }
 
     async fn oldest(&self, keys: KeyRange) -> Result<Oldest, Error> {
+        self.check_running()?;
         Ok(self.oldest_readable(&keys))
     }
 

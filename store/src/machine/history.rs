@@ -151,6 +151,10 @@ impl History for Machine {
     }
 
     fn failed(&self, error: mvcc::Error) -> Refusal {
+        if self.is_ending() {
+            // The engine may have been closed during the read.
+            return Refusal::Outage(store_client::Outage::Stopped);
+        }
         let refusal = Refusal::Internal(error.to_string());
         self.fatal.report(error);
         refusal

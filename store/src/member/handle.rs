@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raft::{Dial, Leadership, MemberId};
-use store_client::Revision;
+use store_client::{Error, Outage, Revision};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio_util::sync::CancellationToken;
 
 use super::background::corruption_check::Findings;
 use super::background::disk_space::DiskSpace;
@@ -21,9 +22,11 @@ use crate::options::Options;
 
 /// Reads, writes and watches the store through this member, whether or not it leads. Cheap to clone.
 ///
-/// It implements [`Kv`](store_client::Kv). The methods below say who the member is and how far it is; everything else
-/// is in the parts that [`auth`](Self::auth), [`leases`](Self::leases), [`members`](Self::members) and
-/// [`maintenance`](Self::maintenance) give.
+/// Start with [`get`](Self::get), [`put`](Self::put), [`delete`](Self::delete) and [`watch_prefix`](Self::watch_prefix).
+/// [`Kv`](store_client::Kv) adds transactions and leases, and a [`session`](Self::session) adds locks and elections.
+/// For administration, see [`auth`](Self::auth), [`members`](Self::members) and [`maintenance`](Self::maintenance).
+///
+/// A handle does not keep its server running. After the server has stopped, requests fail with [`Outage::Stopped`].
 #[derive(Clone)]
 pub struct Handle {
     pub(super) shared: Arc<Shared>,
@@ -47,6 +50,7 @@ pub(super) struct Shared {
     pub(super) disk_space: DiskSpace,
     pub(super) findings: Findings,
     diffs: Arc<Semaphore>,
+    pub(super) stop: CancellationToken,
 }
 
 /// What a handle is made of.
@@ -65,12 +69,14 @@ pub(crate) struct Parts {
     pub clock: Clock,
     /// Signs tokens, where those are JSON Web Tokens.
     pub signer: Option<Signer>,
+    /// Cancelled when the member begins to stop.
+    pub stop: CancellationToken,
 }
 
 impl Handle {
     /// A handle, and the queue of renewals that is to be [run](lease_renewals::Receiver::run).
     pub(crate) fn new(parts: Parts) -> (Self, lease_renewals::Receiver) {
-        let Parts { options, identity, raft, machine, dial, clock, signer } = parts;
+        let Parts { options, identity, raft, machine, dial, clock, signer, stop } = parts;
         let (lease_renewals, renewals) = lease_renewals::channel();
         let warn_apply = Duration::from_millis(options.warning_apply_duration_ms);
         machine.metrics().warn_apply_over(warn_apply);
@@ -89,6 +95,7 @@ impl Handle {
             disk_space: DiskSpace::default(),
             findings: Findings::default(),
             diffs: Arc::new(Semaphore::new(DIFFS_MAX)),
+            stop,
         };
         (Self { shared: Arc::new(shared), caller: Caller::Trusted }, renewals)
     }
@@ -108,9 +115,28 @@ impl Handle {
         self.shared.leadership.clone()
     }
 
-    /// Who leads now.
+    /// The current leader. A stopped member reports none.
     pub fn leadership_now(&self) -> Leadership {
-        *self.shared.leadership.borrow()
+        let known = *self.shared.leadership.borrow();
+        if self.is_stopped() { Leadership { leader: None, is_self: false, ..known } } else { known }
+    }
+
+    /// Whether the server is stopping, has stopped or was dropped.
+    pub fn is_stopped(&self) -> bool {
+        self.shared.machine.is_ending()
+    }
+
+    /// Waits until [`is_stopped`](Self::is_stopped) is true. Cancel-safe.
+    pub async fn stopped(&self) {
+        self.shared.stop.cancelled().await;
+    }
+
+    pub(crate) fn check_running(&self) -> Result<(), Error> {
+        if self.is_stopped() { Err(Error::Outage(Outage::Stopped)) } else { Ok(()) }
+    }
+
+    pub(super) async fn until_stopped<F: Future>(&self, work: F) -> Result<F::Output, Error> {
+        self.shared.stop.run_until_cancelled(work).await.ok_or(Error::Outage(Outage::Stopped))
     }
 
     /// The newest revision this member has applied; it may be behind.

@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use futures::{StreamExt as _, stream};
 use store_client::past::{Author, Past};
 use store_client::{
-    Error, KeyRange, Kv, Lease, LeaseId, Op, Range, RangeResult, Revision, Txn, TxnResult, Watch,
+    Error, KeyRange, Kv, Lease, LeaseId, Op, Outage, Range, RangeResult, Revision, Txn, TxnResult, Watch,
     WatchStream, validate,
 };
 
@@ -69,11 +69,11 @@ impl Kv for Handle {
                     .await
                     .map(|messages| (stream::iter(messages), subscription))
             });
-            return Ok(Box::pin(batches.flatten()));
+            return Ok(self.end_on_stop(Box::pin(batches.flatten())));
         }
-        Ok(Box::pin(stream::unfold(subscription, |mut subscription| async move {
+        Ok(self.end_on_stop(Box::pin(stream::unfold(subscription, |mut subscription| async move {
             subscription.message().await.map(|message| (message, subscription))
-        })))
+        }))))
     }
 
     async fn read_revision(&self) -> Result<Revision, Error> {
@@ -104,6 +104,18 @@ impl Kv for Handle {
 }
 
 impl Handle {
+    /// Ends a watch with an error when the member stops.
+    fn end_on_stop(&self, messages: WatchStream) -> WatchStream {
+        // A child token, so that watches do not contend for one lock.
+        Box::pin(stream::unfold(Some((messages, self.shared.stop.child_token())), |state| async move {
+            let (mut messages, stop) = state?;
+            let next = stop.run_until_cancelled(messages.next()).await;
+            let message = next.unwrap_or(Some(Err(Error::Outage(Outage::Stopped))))?;
+            let state = message.is_ok().then_some((messages, stop));
+            Some((message, state))
+        }))
+    }
+
     async fn run_txn(&self, txn: Txn, author: Option<Author>) -> Result<TxnResult, Error> {
         validate::txn(&txn)?;
         if txn.is_read_only() {
@@ -188,6 +200,7 @@ impl Handle {
     /// Watches keys. Unlike [`Kv::watch`], the gRPC API decides itself when it takes the next changes, and does not
     /// copy them.
     pub(crate) async fn subscribe(&self, watch: Watch) -> Result<Subscription, Error> {
+        self.check_running()?;
         validate::keys(&watch.keys)?;
         retry_if_auth_changes!(self, |member| {
             let machine = member.machine();
@@ -206,12 +219,9 @@ fn has_put(txn: &Txn) -> bool {
     })
 }
 
+/// A nested transaction is always linearizable, as in etcd. The guard of a lock relies on this.
 fn is_serializable(op: &Op) -> bool {
-    match op {
-        Op::Range(range) => range.serializable,
-        Op::Put { .. } | Op::Delete { .. } => false,
-        Op::Txn(nested) => nested.success.iter().chain(&nested.failure).all(is_serializable),
-    }
+    matches!(op, Op::Range(range) if range.serializable)
 }
 
 fn has_only_single_keys(txn: &Txn) -> bool {

@@ -49,6 +49,7 @@ impl<'a> Leases<'a> {
     }
 
     pub(super) async fn keep_alive(self, id: LeaseId) -> Result<Lease, Error> {
+        self.member.check_running()?;
         if self.member.auth().is_required() {
             retry_if_auth_changes!(self.member, |member| {
                 let (machine, caller) = (member.machine().clone(), member.caller().clone());

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use store_client::{Error, Revision};
 use tokio::sync::{Semaphore, mpsc};
 
-use super::{Handle, send_or_give_up};
+use super::Handle;
 use crate::backup::{self, etcd, export};
 use crate::data_dir::Identity;
 use crate::engine::Reader;
@@ -64,6 +64,7 @@ impl<'a> Maintenance<'a> {
         self,
         write: impl FnOnce(&dyn Reader, &mut export::Sink<'_>) -> Result<(), backup::Error> + Send + 'static,
     ) -> Result<mpsc::Receiver<SnapshotPiece>, Error> {
+        self.member.check_running()?;
         let member = self.member.clone();
         let permit = member.shared.maintenance.snapshots.clone().try_acquire_owned().map_err(|_| {
             Error::Unavailable(format!(
@@ -74,14 +75,14 @@ impl<'a> Maintenance<'a> {
         let (pieces, receiver) = mpsc::channel(IMAGE_PIECES_IN_FLIGHT);
         tokio::task::spawn_blocking(move || {
             let _until_it_ends = permit;
-            let mut sink = |bytes, left| send_or_give_up(&pieces, Ok((bytes, left)));
+            let mut sink = |bytes, left| member.send_or_give_up(&pieces, Ok((bytes, left)));
             if let Err(error) = write(member.machine().engine().reader().as_ref(), &mut sink) {
                 let told = match error {
                     backup::Error::State(error) => member.stop_unreadable(error),
                     other => Error::Internal(other.to_string()),
                 };
                 // It does not matter if nobody reads any more.
-                let _nobody_reads = send_or_give_up(&pieces, Err(told));
+                let _nobody_reads = member.send_or_give_up(&pieces, Err(told));
             }
         });
         Ok(receiver)
@@ -95,7 +96,7 @@ impl<'a> Maintenance<'a> {
 
     /// Removes the revisions that are compacted up to this one from the disk of this member, although they are still
     /// within the window of [history](crate::history). Returns once they are gone.
-    pub async fn remove_compacted(self, revision: Revision) {
-        self.member.machine().gc().collect(revision.0).await;
+    pub async fn remove_compacted(self, revision: Revision) -> Result<(), Error> {
+        self.member.until_stopped(self.member.machine().gc().collect(revision.0)).await
     }
 }

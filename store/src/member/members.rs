@@ -26,6 +26,9 @@ pub enum MembershipError {
     /// No member has this id.
     #[error("member not found")]
     NotFound,
+    /// The peer URL is malformed.
+    #[error("a peer URL must have the form http://HOST:PORT or https://HOST:PORT")]
+    InvalidUrl,
     /// Another member has this peer URL.
     #[error("Peer URLs already exists")]
     UrlExists,
@@ -41,6 +44,22 @@ pub enum MembershipError {
     /// The damaged member was removed before it could be replaced.
     #[error("{0} at {1} is no member")]
     NoMemberAt(MemberId, String),
+}
+
+/// An entry of the [member list](Members::list).
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MemberStatus {
+    /// The member's ID, which is never reused.
+    pub id: MemberId,
+    /// The member's name. Empty until an added member has started.
+    pub name: String,
+    /// The URL at which other members reach it.
+    pub peer_url: String,
+    /// The URLs at which it serves the etcd API.
+    pub client_urls: Vec<String>,
+    /// Whether it counts towards the quorum. Learners do not.
+    pub is_voter: bool,
 }
 
 /// What a member has for this part.
@@ -61,12 +80,28 @@ impl<'a> Members<'a> {
         Self { member }
     }
 
+    /// Lists the members, ordered by ID. The read is linearizable, so it needs a quorum.
+    pub async fn list(self) -> Result<Vec<MemberStatus>, MembershipError> {
+        self.member.read_index().await?;
+        let members = self.member.raft().status().members.into_iter();
+        Ok(members
+            .map(|(id, (Member { name, peer_url, client_urls }, is_voter))| MemberStatus {
+                id,
+                name,
+                peer_url,
+                client_urls,
+                is_voter,
+            })
+            .collect())
+    }
+
     /// Adds a member that serves at a peer URL. Unless it `is_learner` for good, it gets a vote once it has caught up.
-    pub(crate) async fn add(
+    pub async fn add(
         self,
         peer_url: String,
         is_learner: bool,
     ) -> Result<(MemberId, Member), MembershipError> {
+        check_peer_url(&peer_url)?;
         self.member.read_index().await?;
         self.check_new_url(&peer_url)?;
         let (id, added) = new_member(peer_url);
@@ -84,14 +119,15 @@ impl<'a> Members<'a> {
     }
 
     /// Removes a member.
-    pub(crate) async fn remove(self, id: MemberId) -> Result<(), MembershipError> {
+    pub async fn remove(self, id: MemberId) -> Result<(), MembershipError> {
         self.member.read_index().await?;
         self.find(id)?;
         Ok(self.member.raft().remove(id).await?)
     }
 
     /// Changes the peer URL of a member.
-    pub(crate) async fn update(self, id: MemberId, peer_url: String) -> Result<(), MembershipError> {
+    pub async fn update(self, id: MemberId, peer_url: String) -> Result<(), MembershipError> {
+        check_peer_url(&peer_url)?;
         self.member.read_index().await?;
         let (member, _) = self.find(id)?;
         if member.peer_url != peer_url {
@@ -101,7 +137,7 @@ impl<'a> Members<'a> {
     }
 
     /// Gives a learner a vote.
-    pub(crate) async fn promote(self, id: MemberId) -> Result<(), MembershipError> {
+    pub async fn promote(self, id: MemberId) -> Result<(), MembershipError> {
         self.member.read_index().await?;
         match self.find(id)? {
             (_, true) => Err(MembershipError::NotLearner),
@@ -171,6 +207,19 @@ impl<'a> Members<'a> {
             drop(timeout(ANNOUNCE_PATIENCE, announced.cancelled()).await);
         }
     }
+}
+
+/// Checks that a URL has a scheme, a host and a port, and nothing else. The member itself must write its URL in the same
+/// way.
+fn check_peer_url(url: &str) -> Result<(), MembershipError> {
+    let Ok(uri) = url.parse::<http::Uri>() else { return Err(MembershipError::InvalidUrl) };
+    let is_http = matches!(uri.scheme_str(), Some("http" | "https"));
+    let is_valid = is_http
+        && uri.port_u16().is_some()
+        && uri.path() == "/"
+        && !url.ends_with('/')
+        && uri.query().is_none();
+    if is_valid { Ok(()) } else { Err(MembershipError::InvalidUrl) }
 }
 
 /// A member with an id that was never used before. A member that lost its disk and comes back at the same URL is a new

@@ -9,6 +9,7 @@
 //! |---|---|---|
 //! | [`Handle::auth`] | Auth | logging in, users and roles, and what a caller may do |
 //! | [`Handle::leases`] | Lease | granting, renewing and ending leases |
+//! | [`Handle::session`] | Lock, Election | locks and elections with fencing tokens |
 //! | [`Handle::members`] | Cluster | adding, removing, promoting and replacing members |
 //! | [`Handle::maintenance`] | Maintenance | snapshots, hashes and alarms |
 //! | [`Handle::history`](crate::history) | | reading the past, and bringing back deleted keys |
@@ -25,15 +26,19 @@ mod auth_retry;
 pub(crate) mod background;
 pub(crate) mod bootstrap;
 mod handle;
+mod keys;
 mod kv;
 mod lease_renewals;
 mod leases;
+mod lock;
 mod maintenance;
 mod members;
 mod peers;
 mod proposals;
 mod reads;
 mod seams;
+mod session;
+pub(crate) mod wait_queue;
 
 use raft::Work;
 
@@ -43,13 +48,16 @@ pub(crate) use auth_retry::{AuthRetry, retry_if_auth_changes};
 pub(crate) use background::corruption_check::Verdict;
 pub use handle::Handle;
 pub(crate) use handle::Parts;
+pub use keys::ChangeStream;
 pub use leases::Leases;
+pub use lock::Lock;
 pub use maintenance::{Maintenance, SnapshotPiece};
-pub use members::{Members, MembershipError};
+pub use members::{MemberStatus, Members, MembershipError};
 pub(crate) use peers::Peers;
 pub(crate) use proposals::{LEADER_CHANGED, LEADER_LOST, raft_error};
-pub(crate) use reads::send_or_give_up;
 pub use seams::{Seams, Sizes};
+pub use session::Session;
+pub use wait_queue::LockError;
 
 /// Runs something that waits for the disk on a thread for such work, so that it does not hold up other tasks.
 pub(crate) async fn run_blocking<T, E>(

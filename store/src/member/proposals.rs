@@ -35,6 +35,7 @@ impl Handle {
 
     /// Proposes a command. Returns the answer, and the index of the command in the log.
     pub(super) async fn propose_once(&self, command: &Command) -> Result<(Response, u64), Error> {
+        self.check_running()?;
         let bytes = command.encode_for(self.caller()).map_err(|error| Error::TooLarge(error.to_string()))?;
         if bytes.len() > RECORD_BYTES_MAX {
             return Err(Error::TooLarge(format!("a command has at most {RECORD_BYTES_MAX} bytes")));

@@ -14,6 +14,7 @@ use crate::metrics::request_context::{Stage, hold, timed};
 use crate::mvcc;
 use crate::mvcc::Failure;
 use crate::mvcc::response_memory::Reservation;
+use crate::watch::History;
 
 impl Handle {
     /// Waits until this member has applied everything that was acknowledged before the call. What is read afterwards is
@@ -22,6 +23,7 @@ impl Handle {
     /// As in etcd, the leader is asked for its commit index, and confirms with a quorum that it still leads. Reads that
     /// arrive at the same time share one such round.
     pub(crate) async fn read_index(&self) -> Result<(), Error> {
+        self.check_running()?;
         timed(Stage::ReadIndex, pin!(self.shared.raft.read_index())).await.map_err(raft_error)?;
         Ok(())
     }
@@ -31,6 +33,7 @@ impl Handle {
         &self,
         run: impl FnOnce() -> Result<T, Failure> + Send + 'static,
     ) -> Result<T, Error> {
+        self.check_running()?;
         match self.machine().work() {
             Work::Threads => self.read_result(tokio::task::spawn_blocking(run)).await,
             Work::Inline => run().map_err(|failure| self.read_error(failure)),
@@ -52,7 +55,9 @@ impl Handle {
     pub(super) fn immediate<T>(&self, result: Result<T, Failure>) -> Option<Result<T, Error>> {
         match result {
             Err(failure) if failure.is_would_block() => None,
-            other => Some(other.map_err(|failure| self.read_error(failure))),
+            other => {
+                Some(self.check_running().and_then(|()| other.map_err(|failure| self.read_error(failure))))
+            }
         }
     }
 
@@ -72,15 +77,27 @@ impl Handle {
 
     /// Reports that the state cannot be read, which stops this member (S7). Returns what to tell the client.
     pub(crate) fn stop_unreadable(&self, error: mvcc::Error) -> Error {
-        let told = Error::Internal(error.to_string());
-        self.machine().fatal().report(error);
-        told
+        History::failed(&**self.machine(), error)
     }
-}
 
-/// Sends a piece of a long answer, and waits until the client has taken the one before, but not for ever: a snapshot or
-/// a comparison that nobody reads keeps others from being made, and keeps deleted files on the disk. Blocks the thread.
-pub(crate) fn send_or_give_up<T>(sender: &mpsc::Sender<T>, piece: T) -> ControlFlow<()> {
-    let sent = tokio::runtime::Handle::current().block_on(sender.send_timeout(piece, READER_PATIENCE));
-    if sent.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    /// Sends a piece of a long response. Blocks until the client has room for it, [`READER_PATIENCE`] has passed or the
+    /// member stops: an unread snapshot or comparison holds a permit and keeps the database open.
+    pub(crate) fn send_or_give_up<T: Send + 'static>(
+        &self,
+        sender: &mpsc::Sender<Result<T, Error>>,
+        piece: Result<T, Error>,
+    ) -> ControlFlow<()> {
+        let runtime = tokio::runtime::Handle::current();
+        match runtime.block_on(self.until_stopped(sender.send_timeout(piece, READER_PATIENCE))) {
+            Ok(Ok(())) => ControlFlow::Continue(()),
+            Ok(Err(_unread)) => ControlFlow::Break(()),
+            Err(stopped) => {
+                // The client must not mistake the partial response for a complete one.
+                let sender = sender.clone();
+                runtime
+                    .spawn(async move { sender.send_timeout(Err(stopped), READER_PATIENCE).await.is_ok() });
+                ControlFlow::Break(())
+            }
+        }
+    }
 }

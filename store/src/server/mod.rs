@@ -112,7 +112,16 @@ impl Server {
         let (raft, peer_service) = (node.handle(), node.service());
 
         let (mut tasks, stop) = (JoinSet::new(), CancellationToken::new());
-        let parts = Parts { options: options.clone(), identity, raft, machine, dial, clock, signer };
+        let parts = Parts {
+            options: options.clone(),
+            identity,
+            raft,
+            machine,
+            dial,
+            clock,
+            signer,
+            stop: stop.clone(),
+        };
         let (handle, lease_renewals) = Handle::new(parts);
         // Connections of other members stay open until Raft has ended: before that it hands over the leadership, and
         // answers what is under way.
@@ -186,18 +195,21 @@ impl Server {
             () = shutdown.cancelled() => None,
             ended = self.tasks.join_next() => ended,
         };
-        self.stop.cancel();
         self.handle.machine().end();
+        self.stop.cancel();
         let directory = self.handle.options().data_dir.clone();
         let ended = |ended| joined(ended).inspect_err(|error| damage::record(&directory, error));
         let mut result = first.map_or(Ok(()), ended);
         while let Some(next) = self.tasks.join_next().await {
             result = result.and(ended(next));
         }
-        result
+        let machine = self.handle.machine();
+        let engine = machine.engine().clone();
+        let closed = run_blocking(machine.work(), move || engine.close()).await;
+        result.and(closed)
     }
 
-    /// Stops in order.
+    /// Stops gracefully and releases the data directory, even if handles, watches or clients still exist.
     #[boxed]
     pub async fn stop(self) -> Result<(), Error> {
         let now = CancellationToken::new();
@@ -210,8 +222,8 @@ impl Drop for Server {
     fn drop(&mut self) {
         // First, or Raft would begin to stop in order and hand over the leadership.
         self.tasks.abort_all();
-        self.stop.cancel();
         self.handle.machine().end();
+        self.stop.cancel();
     }
 }
 

@@ -20,18 +20,9 @@ fn member_response(id: MemberId, member: &Member, voter: bool) -> pb::Member {
 /// The peer URL in a request. etcd allows several for one member; here there is exactly one.
 fn peer_url(mut urls: Vec<String>) -> Result<String, Status> {
     match (urls.pop(), urls.is_empty()) {
-        (Some(url), true) if is_peer_url(&url) => Ok(url),
-        (Some(_), true) => Err(error::invalid("given member URLs are invalid")),
+        (Some(url), true) => Ok(url),
         _ => Err(error::invalid("a member has exactly one peer URL")),
     }
-}
-
-/// Whether a URL has a scheme, a host and a port, and nothing else. The member itself must write its URL in the same
-/// way.
-fn is_peer_url(url: &str) -> bool {
-    let Ok(uri) = url.parse::<http::Uri>() else { return false };
-    let is_http = matches!(uri.scheme_str(), Some("http" | "https"));
-    is_http && uri.port_u16().is_some() && uri.path() == "/" && !url.ends_with('/') && uri.query().is_none()
 }
 
 impl Api {

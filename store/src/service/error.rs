@@ -6,7 +6,7 @@ use store_client::{Denial, Error, Outage, Revision, validate};
 use tonic::{Code, Status};
 
 use crate::history;
-use crate::member::{LEADER_CHANGED, LEADER_LOST, MembershipError, raft_error};
+use crate::member::{LEADER_CHANGED, LEADER_LOST, LockError, MembershipError, raft_error};
 
 /// The status that etcd has for an error.
 pub fn status(error: Error) -> Status {
@@ -126,14 +126,20 @@ pub fn invalid(text: &str) -> Status {
     Status::invalid_argument(format!("etcdserver: {text}"))
 }
 
-/// The lease ended while its owner waited. etcd gives this and the following no code of its own.
-pub fn session_expired() -> Status {
-    Status::unknown("mutex: session is expired")
+/// The status for a failed wait for a lock or an election. etcd has no specific code for this and the following errors.
+pub fn waiting(error: LockError) -> Status {
+    match error {
+        LockError::Lost => Status::unknown("mutex: session is expired"),
+        LockError::Store(error) => status(error),
+    }
 }
 
-/// A candidate that does not lead proclaims something.
-pub fn not_leader() -> Status {
-    Status::unknown("election: not leader")
+/// The status for a failed proclamation.
+pub fn proclaiming(error: LockError) -> Status {
+    match error {
+        LockError::Lost => Status::unknown("election: not leader"),
+        LockError::Store(error) => status(error),
+    }
 }
 
 /// Nobody was elected.
@@ -156,6 +162,7 @@ pub fn membership(error: MembershipError) -> Status {
             Status::failed_precondition(format!("etcdserver: {text}"))
         }
         MembershipError::Raft(error) => status(raft_error(error)),
+        MembershipError::InvalidUrl => invalid("given member URLs are invalid"),
         MembershipError::NotFound => Status::not_found(format!("etcdserver: {text}")),
         MembershipError::UrlExists | MembershipError::NotLearner => {
             Status::failed_precondition(format!("etcdserver: {text}"))

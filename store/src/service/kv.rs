@@ -108,7 +108,7 @@ impl pb::kv_server::Kv for Api {
         let pb::CompactionRequest { revision, physical } = request.into_inner();
         api.handle.compact(Revision(revision)).await.map_err(error::status)?;
         if physical {
-            api.handle.maintenance().remove_compacted(Revision(revision)).await;
+            api.handle.maintenance().remove_compacted(Revision(revision)).await.map_err(error::status)?;
         }
         Ok(Response::new(pb::CompactionResponse { header: self.header_now() }))
     }

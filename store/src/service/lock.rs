@@ -6,8 +6,8 @@ use store_client::{Kv, LeaseId, Op, Txn};
 use tonic::{Request, Response};
 
 use super::authentication::Allow;
-use super::wait_queue::QueueKey;
 use super::{Answer, Api, error};
+use crate::member::wait_queue::QueueKey;
 
 #[tonic::async_trait]
 impl pb::lock_server::Lock for Api {
@@ -18,7 +18,7 @@ impl pb::lock_server::Lock for Api {
         let lease = LeaseId(request.lease);
         let (key, guard) =
             QueueKey::put(&api.handle, &request.name, lease, Bytes::new()).await.map_err(error::status)?;
-        let revision = key.wait(&api.handle, &request.name, guard).await?;
+        let revision = key.wait(&api.handle, &request.name, guard).await.map_err(error::waiting)?;
         Ok(Response::new(pb::LockResponse { header: self.header(revision), key: key.key }))
     }
 

@@ -29,7 +29,6 @@ mod lease;
 mod lock;
 mod maintenance;
 mod members;
-mod wait_queue;
 mod watch;
 
 use std::sync::Arc;

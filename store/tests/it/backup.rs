@@ -147,7 +147,7 @@ async fn any_revision_of_the_image_can_be_restored() {
             assert_eq!(found.unwrap().kvs[0].lease, LeaseId(0));
         }
     }
-    old.maintenance().remove_compacted(Revision(10)).await;
+    old.maintenance().remove_compacted(Revision(10)).await.unwrap();
     save(&old, &image).await;
     for (moment, expect) in [
         (Moment::Revision(9), "10 to"),

@@ -93,10 +93,9 @@ async fn a_flipped_bit_is_never_answered_and_stops_the_member_for_good() {
         Err(other) => panic!("{other}"),
     };
     let kv = server.handle();
-    let running = tokio::spawn(server.run(CancellationToken::new()));
     let read = kv.range(Range::new(KeyRange::prefix("k"))).await;
     assert!(matches!(read, Err(Refusal::Internal(_))), "{read:?}");
-    let ended = running.await.unwrap();
+    let ended = server.run(CancellationToken::new()).await;
     assert!(matches!(ended, Err(Error::State(_))), "{ended:?}");
     drop(kv);
     refuses_to_start(options).await;

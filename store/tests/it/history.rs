@@ -170,7 +170,7 @@ async fn what_was_deleted_comes_back_and_what_is_newer_stays() {
     delete(&kv, KeyRange::Key("q".into())).await;
     let gone = kv.revision();
     kv.compact(gone).await.unwrap();
-    kv.maintenance().remove_compacted(gone).await;
+    kv.maintenance().remove_compacted(gone).await.unwrap();
     let refused = kv.history().undelete(undelete(KeyRange::Key("q".into()), None, false)).await;
     assert!(matches!(refused, Err(Error::NothingDeleted { oldest }) if oldest == gone.0), "{refused:?}");
     let refused = kv.history().undelete(undelete(KeyRange::Key("q".into()), at, false)).await;
@@ -292,7 +292,7 @@ async fn the_window_holds_after_a_restart() {
     })
     .await;
     assert_eq!(list(&kv, "k", 0).await, ["k=new"]);
-    kv.maintenance().remove_compacted(new).await;
+    kv.maintenance().remove_compacted(new).await.unwrap();
     let before = kv.history().revision_at(start_unix_ms + 600_000).await;
     assert!(
         matches!(before, Err(Error::Before { oldest: Some(oldest), .. }) if oldest.revision == new.0),
@@ -334,7 +334,7 @@ async fn what_clients_compact_stays_history_until_the_window_is_over_or_somebody
     let deleted = undelete(KeyRange::Key("k".into()), None, false);
     assert_eq!(kv.history().undelete(deleted).await.unwrap().keys, 1);
     kv.compact(kv.revision()).await.unwrap();
-    kv.maintenance().remove_compacted(kv.revision()).await;
+    kv.maintenance().remove_compacted(kv.revision()).await.unwrap();
     let gone = kv.history().range(one(), Moment::Revision(old.0)).await;
     assert!(matches!(gone, Err(Error::Store(store_client::Error::Compacted { .. }))), "{gone:?}");
     server.stop().await.unwrap();

@@ -10,6 +10,7 @@ mod backup;
 mod certificates;
 mod cluster;
 mod damage;
+mod embedded;
 mod etcd;
 mod flood;
 mod gateway;

@@ -16,6 +16,7 @@
 //! | `db-<n>/removed` | bytes of its tables that are of deleted entries, and of all its tables; see `compaction` |
 
 mod blobs;
+mod closed;
 mod compaction;
 mod database;
 mod options;
@@ -25,14 +26,16 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Instant;
 
-use arc_swap::ArcSwap;
+use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rocksdb::{DB, Options, checkpoint::Checkpoint};
 
 use super::{Batch, Blocking, Engine, Error, Reader};
 use crate::limits;
+use closed::Closed;
 use database::{Database, free_bytes};
 use reader::RocksReader;
 
@@ -41,8 +44,9 @@ const CURRENT: &str = "current";
 /// An [`Engine`] on RocksDB.
 pub struct RocksEngine {
     directory: PathBuf,
-    database: ArcSwap<Database>,
-    /// Restores exclude each other.
+    /// `None` after [`Engine::close`].
+    database: ArcSwapOption<Database>,
+    /// Held while the database is replaced or closed.
     restoring: Mutex<()>,
 }
 
@@ -74,19 +78,26 @@ impl RocksEngine {
         let database = Database::open(&directory.join(name), postponed)?;
         Ok(Self {
             directory: directory.to_owned(),
-            database: ArcSwap::from_pointee(database),
+            database: ArcSwapOption::new(Some(Arc::new(database))),
             restoring: Mutex::new(()),
         })
+    }
+
+    fn database(&self) -> Result<Arc<Database>, Error> {
+        self.database.load_full().ok_or_else(closed::error)
     }
 }
 
 impl Engine for RocksEngine {
     fn reader_at(&self, blocking: Blocking) -> Arc<dyn Reader> {
-        Arc::new(RocksReader { database: self.database.load_full(), blocking })
+        match self.database() {
+            Ok(database) => Arc::new(RocksReader { database, blocking }),
+            Err(_closed) => Arc::new(Closed),
+        }
     }
 
     fn write_at(&self, blocking: Blocking, batch: &Batch) -> Result<(), Error> {
-        self.database.load().write(batch, blocking)
+        self.database()?.write(batch, blocking)
     }
 
     fn flush(&self) -> Result<bool, Error> {
@@ -96,7 +107,7 @@ impl Engine for RocksEngine {
     fn flush_deletions(&self, bytes: u64) -> Result<bool, Error> {
         // Checked before, because a flush that fails half-way cannot be repeated.
         let free = free_bytes(&self.directory)?;
-        let database = self.database.load();
+        let database = self.database()?;
         let fits = free >= limits::ENGINE_FLUSH_FREE_BYTES_MIN;
         let deleted = if fits { database.compressed_bytes(bytes) } else { 0 };
         let compacts = database.has_space_for_compactions(free, deleted);
@@ -120,7 +131,7 @@ impl Engine for RocksEngine {
         if free_bytes(&self.directory)? < limits::ENGINE_FLUSH_FREE_BYTES_MIN {
             return Err(Error::new("write an image", io::Error::from(io::ErrorKind::StorageFull)));
         }
-        let database = self.database.load_full();
+        let database = self.database()?;
         let checkpoint = Checkpoint::new(&database.db).map_err(failed)?;
         checkpoint.create_checkpoint(into).map_err(failed)?;
         // Batches may have been written meanwhile, so the value is read from the image.
@@ -131,33 +142,47 @@ impl Engine for RocksEngine {
     fn restore(&self, from: &Path) -> Result<(), Error> {
         let _one_at_a_time = self.restoring.lock();
         let failed = |source| Error::new("take over an image", source);
-        let old = self.database.load_full();
+        let old = self.database()?;
         let generation = old.generation() + 1;
         let name = format!("db-{generation}");
         let path = self.directory.join(&name);
         fs::rename(from, &path).map_err(failed)?;
         let database = Database::open(&path, false)?;
         set_current(&self.directory, &name).map_err(failed)?;
-        self.database.store(Arc::new(database));
+        self.database.store(Some(Arc::new(database)));
         old.set_replaced();
         Ok(())
     }
 
     fn resume_compactions(&self) -> Result<(), Error> {
         let free = free_bytes(&self.directory)?;
-        self.database.load().resume_compactions(free);
+        self.database()?.resume_compactions(free);
         Ok(())
     }
 
     fn compaction_space_bytes(&self) -> u64 {
-        let database = self.database.load();
+        let Ok(database) = self.database() else { return 0 };
         let tables = database.tables_bytes();
         database.compactions.lock().free_bytes_needed(tables)
     }
 
     fn size_bytes(&self) -> u64 {
-        let database = self.database.load();
+        let Ok(database) = self.database() else { return 0 };
         database.bytes("rocksdb.total-sst-files-size") + database.bytes("rocksdb.cur-size-all-mem-tables")
+    }
+
+    fn close(&self) -> Result<(), Error> {
+        let _no_restore = self.restoring.lock();
+        let Some(database) = self.database.swap(None) else { return Ok(()) };
+        let deadline = Instant::now() + limits::ENGINE_CLOSE_TIMEOUT;
+        // RocksDB releases its lock with the last reference, which must therefore be this one.
+        while Arc::strong_count(&database) > 1 {
+            if Instant::now() >= deadline {
+                return Err(Error::new("close its database", "a read is still in progress"));
+            }
+            std::thread::sleep(limits::ENGINE_CLOSE_POLL_INTERVAL);
+        }
+        Ok(())
     }
 }
 
@@ -201,7 +226,7 @@ mod tests {
     #[test]
     fn how_much_was_deleted_survives_a_restart() {
         let directory = tempfile::tempdir().unwrap();
-        let deleted = |engine: &RocksEngine| engine.database.load().compactions.lock().deleted;
+        let deleted = |engine: &RocksEngine| engine.database().unwrap().compactions.lock().deleted;
         let engine = RocksEngine::open(directory.path()).unwrap();
         let mut batch = Batch::default();
         batch.put(Bytes::from_static(b"key"), Bytes::from(vec![7; 4096]));
@@ -213,7 +238,7 @@ mod tests {
         drop(engine);
         let engine = RocksEngine::open(directory.path()).unwrap();
         assert_eq!(deleted(&engine), remembered);
-        let database = engine.database.load().path.clone();
+        let database = engine.database().unwrap().path.clone();
         drop(engine);
         let engine = RocksEngine::open(directory.path()).unwrap();
         batch.put(Bytes::from_static(b"more"), Bytes::from(vec![9; 4096]));
@@ -221,7 +246,7 @@ mod tests {
         assert!(engine.flush().unwrap());
         assert!(engine.flush().unwrap());
         let (known, now) =
-            (compaction::load(&database), engine.database.load().bytes("rocksdb.live-sst-files-size"));
+            (compaction::load(&database), engine.database().unwrap().bytes("rocksdb.live-sst-files-size"));
         assert_eq!(known.tables, now, "tables that have come since are known, too");
         drop(engine);
         let freed = compaction::Compactions {
@@ -245,7 +270,7 @@ mod tests {
     fn a_blob_is_written_and_deleted_with_its_key() {
         let directory = tempfile::tempdir().unwrap();
         let engine = RocksEngine::open(directory.path()).unwrap();
-        let database = engine.database.load_full();
+        let database = engine.database().unwrap();
         let blob_lengths = || {
             let mut blobs = database.db.raw_iterator_cf(database.blob_family());
             blobs.seek_to_first();
@@ -318,9 +343,9 @@ mod tests {
     fn there_are_no_compactions_while_the_log_is_replayed() {
         let directory = tempfile::tempdir().unwrap();
         let engine = RocksEngine::open_for_replay(directory.path()).unwrap();
-        assert!(engine.database.load().compactions.lock().postponed, "this needs 1 GiB of free space");
+        assert!(engine.database().unwrap().compactions.lock().postponed, "this needs 1 GiB of free space");
         let tables = || {
-            let number = engine.database.load().db.property_value("rocksdb.num-files-at-level0");
+            let number = engine.database().unwrap().db.property_value("rocksdb.num-files-at-level0");
             number.unwrap().unwrap().parse::<i32>().unwrap()
         };
         let due = limits::ENGINE_L0_TABLES_BEFORE_COMPACTION + 1;
@@ -331,7 +356,7 @@ mod tests {
             assert!(engine.flush().unwrap());
         }
         let compacted =
-            || engine.database.load().db.wait_for_compact(&WaitForCompactOptions::default()).unwrap();
+            || engine.database().unwrap().db.wait_for_compact(&WaitForCompactOptions::default()).unwrap();
         compacted();
         assert_eq!(tables(), due);
         engine.resume_compactions().unwrap();
@@ -371,7 +396,7 @@ mod tests {
             "level0_stop_writes_trigger",
         ];
         let stopped = [(stopped[0], "9"), (stopped[1], "1"), (stopped[2], "1")];
-        engine.database.load().db.set_options(&stopped).unwrap();
+        engine.database().unwrap().db.set_options(&stopped).unwrap();
         assert!(engine.write_at(Blocking::Never, &one(b"late")).unwrap_err().is_would_block());
         assert_eq!(reader.get(b"late").unwrap(), None);
     }
@@ -387,14 +412,14 @@ mod tests {
         for (value, expected) in [(vec![7; 1 << 20], 0..100), (noisy, 900..1001)] {
             let directory = tempfile::tempdir().unwrap();
             let engine = RocksEngine::open(directory.path()).unwrap();
-            assert_eq!(engine.database.load().compressed_bytes(1000), 0, "nothing is in tables yet");
+            assert_eq!(engine.database().unwrap().compressed_bytes(1000), 0, "nothing is in tables yet");
             for (number, piece) in value.chunks(4096).enumerate() {
                 let mut batch = Batch::default();
                 batch.put(number.to_be_bytes().to_vec(), piece.to_vec());
                 engine.write(&batch).unwrap();
             }
             assert!(engine.flush().unwrap());
-            let compressed = engine.database.load().compressed_bytes(1000);
+            let compressed = engine.database().unwrap().compressed_bytes(1000);
             assert!(expected.contains(&compressed), "{compressed} of 1000 bytes");
         }
     }

@@ -261,6 +261,7 @@ impl Session {
         signals.push(Box::pin(next_request(requests)));
         signals.push(Box::pin(tick(progress_ticks(&api.handle))));
         signals.push(Box::pin(users(api.handle.auth().changes())));
+        signals.push(Box::pin(stopped(api.handle.clone())));
         if needs_leader {
             signals.push(Box::pin(no_leader(api.handle.clone())));
         }
@@ -650,4 +651,9 @@ async fn no_leader(handle: Handle) -> Signal {
         Ok(()) => Signal::NoLeader,
         Err(_stopped) => Signal::Stopped,
     }
+}
+
+async fn stopped(handle: Handle) -> Signal {
+    handle.stopped().await;
+    Signal::Stopped
 }

@@ -253,7 +253,8 @@ impl Site {
         let (ledger, number) = (self.ledger.clone(), self.number);
         tasks.spawn(async move {
             listen_in(handle, ledger, number).await;
-            Ok(())
+            // `Server::run` reports why the member has stopped.
+            std::future::pending().await
         });
         tokio::select! {
             ended = server.run(CancellationToken::new()) => Ok(ended?),
@@ -265,7 +266,7 @@ impl Site {
 /// Tells every change that the member's state goes through.
 async fn listen_in(handle: Handle, ledger: Ledger, number: usize) {
     let mut start = handle.revision().0 + 1;
-    loop {
+    while !handle.is_stopped() {
         let watch = Watch {
             keys: KeyRange::From(Vec::new().into()),
             start: Revision(start),

@@ -4,23 +4,35 @@
 //! leads. Each caller waits only for the deletion of the key right before its own, so that one deletion wakes one
 //! caller. If a caller dies, its lease deletes the key.
 //!
-//! etcd's Go client does the same with the same keys, so it can wait in the same queue.
+//! etcd's Go client does the same with the same keys, so it can wait in the same queue. So does a
+//! [`Session`](super::Session), which appends a sequence number to the key.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::StreamExt;
+use futures::stream::{self, BoxStream};
 use store_client::{
     ChangeKind, Compare, Error, KeyRange, KeyValue, Kv, LeaseId, Op, OpResult, Order, Outage, Range,
-    Revision, Target, Txn, Watch, WatchMessage,
+    Revision, Target, Txn, TxnResult, Watch, WatchMessage,
 };
 use tokio::sync::oneshot;
-use tonic::Status;
 
-use super::error;
+use super::Handle;
 use crate::limits::SESSION_TTL_S;
-use crate::member::Handle;
 use crate::metrics::request_context::in_context;
+
+/// Why a lock or an election could not be acquired or used.
+#[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum LockError {
+    /// The session has ended, or the lock's key was deleted. A guarded write had no effect.
+    #[error("the lock or its session was lost")]
+    Lost,
+    /// The store refused or failed the request.
+    #[error(transparent)]
+    Store(#[from] Error),
+}
 
 /// The key of a caller in a queue.
 #[derive(Clone, Debug)]
@@ -34,7 +46,7 @@ pub struct QueueKey {
 }
 
 /// The prefix of all keys of a queue.
-pub fn prefix(name: &[u8]) -> Bytes {
+fn prefix(name: &[u8]) -> Bytes {
     [name, b"/"].concat().into()
 }
 
@@ -43,6 +55,22 @@ pub async fn first(handle: &Handle, name: &[u8]) -> Result<(Revision, Option<Key
     let result = handle.range(Range::new(KeyRange::prefix(prefix(name)))).await?;
     let first = result.kvs.into_iter().min_by_key(|kv| kv.create_revision);
     Ok((result.revision, first))
+}
+
+/// Streams the oldest key of a queue whenever it or its value changes, with the revision at which it was read.
+pub fn observe(handle: Handle, name: Bytes) -> BoxStream<'static, Result<(Revision, KeyValue), Error>> {
+    Box::pin(stream::try_unfold(None, move |last: Option<KeyValue>| {
+        let (handle, name) = (handle.clone(), name.clone());
+        async move {
+            loop {
+                let (revision, current) = first(&handle, &name).await?;
+                if let Some(kv) = current.filter(|kv| Some(kv) != last.as_ref()) {
+                    return Ok::<_, Error>(Some(((revision, kv.clone()), Some(kv))));
+                }
+                changed(&handle, KeyRange::prefix(prefix(&name)), revision, None).await?;
+            }
+        }
+    }))
 }
 
 impl QueueKey {
@@ -60,7 +88,7 @@ impl QueueKey {
         // In a task, because the caller may go away while the key is put. Then nobody would know that it has to be
         // deleted.
         tokio::spawn(async move {
-            let put = Self::try_put(&handle, &name, lease, value).await;
+            let put = Self::try_put(&handle, &name, lease, "", value).await;
             let put = put.map(|(key, is_new, written)| {
                 let guard = DeleteOnDrop { handle, key: is_new.then(|| key.clone()), written };
                 (key, guard)
@@ -75,17 +103,18 @@ impl QueueKey {
     /// Puts the key; returns whether it is new, and the revision at which it was written. A key that was there is
     /// written again, with the new value: the same caller may have put it through a member that hangs since, and that
     /// member must not delete it any more.
-    async fn try_put(
+    pub(super) async fn try_put(
         handle: &Handle,
         name: &[u8],
         lease: LeaseId,
+        suffix: &str,
         value: Bytes,
     ) -> Result<(Self, bool, Revision), Error> {
         let lease = match lease {
             LeaseId(0) => handle.lease_grant(LeaseId(0), SESSION_TTL_S).await?.id,
             given => given,
         };
-        let key = Bytes::from([name, format!("/{:x}", lease.0).as_bytes()].concat());
+        let key = Bytes::from([name, format!("/{:x}{suffix}", lease.0).as_bytes()].concat());
         let put = Op::put_leased(key.clone(), value.clone(), lease);
         let absent = created_at(&key, Revision(0));
         let again = Op::Put {
@@ -110,7 +139,7 @@ impl QueueKey {
     }
 
     /// A condition for transactions: the key is still the one that was created.
-    pub fn exists(&self) -> Compare {
+    fn exists(&self) -> Compare {
         created_at(&self.key, self.created)
     }
 
@@ -120,32 +149,58 @@ impl QueueKey {
         handle: &Handle,
         name: &[u8],
         mut guard: DeleteOnDrop,
-    ) -> Result<Revision, Status> {
-        let revision = self.wait_first(handle, name, &mut guard).await?;
+    ) -> Result<Revision, LockError> {
+        // An existing key may hold the lock, so it is only deleted once it is known to be waiting.
+        let revision = self.wait_first(handle, name, Some(&mut guard)).await?;
         guard.key = None;
         Ok(revision)
     }
 
-    async fn wait_first(
+    /// Waits until this key is the oldest. Arms `guard` if it has to wait.
+    pub(super) async fn wait_first(
         &self,
         handle: &Handle,
         name: &[u8],
-        guard: &mut DeleteOnDrop,
-    ) -> Result<Revision, Status> {
+        mut guard: Option<&mut DeleteOnDrop>,
+    ) -> Result<Revision, LockError> {
         loop {
             let read = Range { keys_only: true, ..Range::new(KeyRange::prefix(prefix(name))) };
             // In a context of its own: the memory for this answer is free again before the wait, which may be long.
-            let queue = in_context(Arc::default(), handle.range(read)).await.map_err(error::status)?;
+            let queue = in_context(Arc::default(), handle.range(read)).await?;
             if !queue.kvs.iter().any(|kv| kv.key == self.key && kv.create_revision == self.created) {
-                return Err(error::session_expired());
+                return Err(LockError::Lost);
             }
             let earlier = queue.kvs.into_iter().filter(|kv| kv.create_revision < self.created);
             let Some(before) = earlier.max_by_key(|kv| kv.create_revision) else { return Ok(queue.revision) };
-            // A key that was there already may have held the lock, and must not be deleted then. Now it is known that
-            // it did not.
-            guard.key.get_or_insert_with(|| self.clone());
-            gone(handle, before.key, Revision(queue.revision.0 + 1)).await.map_err(error::status)?;
+            if let Some(guard) = &mut guard {
+                guard.key.get_or_insert_with(|| self.clone());
+            }
+            changed(handle, KeyRange::Key(before.key), queue.revision, Some(ChangeKind::Delete)).await?;
         }
+    }
+
+    /// Waits until the key is deleted.
+    pub(super) async fn deleted(&self, handle: &Handle) -> Result<(), Error> {
+        loop {
+            let keys = KeyRange::Key(self.key.clone());
+            let found = handle.range(Range::new(keys.clone())).await?;
+            if !self.exists().holds(&found.kvs) {
+                return Ok(());
+            }
+            changed(handle, keys, found.revision, Some(ChangeKind::Delete)).await?;
+        }
+    }
+
+    /// Runs an operation, atomically with a check that the key still exists.
+    pub(super) async fn guarded(&self, handle: &Handle, op: Op) -> Result<TxnResult, LockError> {
+        let txn = Txn { compare: vec![self.exists()], success: vec![op], failure: vec![] };
+        let result = handle.txn(txn).await?;
+        if result.succeeded { Ok(result) } else { Err(LockError::Lost) }
+    }
+
+    /// Replaces the value of the key.
+    pub async fn proclaim(&self, handle: &Handle, value: Bytes) -> Result<Revision, LockError> {
+        Ok(self.guarded(handle, Op::put_leased(self.key.clone(), value, self.lease)).await?.revision)
     }
 
     /// Deletes the key, if it is still the one that was created.
@@ -164,21 +219,29 @@ fn created_at(key: &Bytes, created: Revision) -> Compare {
     Compare { keys: KeyRange::Key(key.clone()), target, order: Order::Equal }
 }
 
-/// Returns once the key is deleted, at or after a revision. A watch that breaks ends the wait too: the caller looks
-/// again.
-async fn gone(handle: &Handle, key: Bytes, start: Revision) -> Result<(), Error> {
-    let watch = Watch { keys: KeyRange::Key(key), start, prev_kv: false, progress: false };
-    let mut changes = handle.watch(watch).await?;
+/// Waits for a change after a revision, optionally of one kind only. Also returns if changes were missed, so the caller
+/// must read again.
+async fn changed(
+    handle: &Handle,
+    keys: KeyRange,
+    after: Revision,
+    kind: Option<ChangeKind>,
+) -> Result<(), Error> {
+    let watch = Watch { keys, start: Revision(after.0 + 1), prev_kv: false, progress: false };
+    let mut changes = match handle.watch(watch).await {
+        Err(Error::Compacted { .. }) => return Ok(()),
+        other => other?,
+    };
     while let Some(message) = changes.next().await {
-        let deleted = match message {
+        let is_done = match message {
             Ok(WatchMessage::Changes { changes, .. }) => {
-                changes.iter().any(|change| change.kind == ChangeKind::Delete)
+                changes.iter().any(|change| kind.is_none_or(|kind| change.kind == kind))
             }
             Ok(WatchMessage::Created { .. } | WatchMessage::Progress { .. }) => false,
             Err(Error::Compacted { .. } | Error::Slow) => true,
             Err(error) => return Err(error),
         };
-        if deleted {
+        if is_done {
             break;
         }
     }

@@ -1,0 +1,207 @@
+//! Sessions: leases that are renewed in the background, and the queue keys attached to them.
+//!
+//! An abandoned key would block its queue for as long as the lease is renewed. Each key therefore belongs to a task
+//! that outlives a cancelled caller, and that either deletes the key or ends the session.
+
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use async_recursion::async_recursion as boxed;
+use bytes::Bytes;
+use store_client::{Error, Kv, LeaseId};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use super::keys::to_bytes;
+use super::wait_queue::QueueKey;
+use super::{Handle, Lock, LockError};
+use crate::limits::SESSION_RETRY_INTERVAL;
+
+/// A lease that is renewed in the background and holds locks. Cheap to clone.
+///
+/// The lease is revoked when all clones and all of their locks have been dropped.
+///
+/// ```
+/// # async fn example(store: kontiki_store::Handle) -> Result<(), kontiki_store::LockError> {
+/// let session = store.session(std::time::Duration::from_secs(15)).await?;
+/// let lock = session.lock("locks/report").await?;
+/// lock.put("report", "done").await?;
+/// lock.release().await?;
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone)]
+pub struct Session {
+    pub(super) member: Handle,
+    lease: LeaseId,
+    ended: CancellationToken,
+    /// Gives every acquisition its own key, so that tasks that share the session exclude each other.
+    sequence: Arc<AtomicU64>,
+    _end: Arc<DropGuard>,
+}
+
+impl Handle {
+    /// Starts a session. If this process dies, its locks are released after `ttl`, which is rounded up to whole seconds.
+    /// Choose several election timeouts, so that the session survives the loss of the Raft leader.
+    #[boxed]
+    pub async fn session(&self, ttl: Duration) -> Result<Session, Error> {
+        let requested = Instant::now();
+        let granted = self.lease_grant(LeaseId(0), ttl.as_secs_f64().ceil() as i64).await?;
+        let (lease, ttl) = (granted.id, Duration::from_secs(granted.granted_ttl_s.unsigned_abs()));
+        let (member, ended) = (self.clone(), self.shared.stop.child_token());
+        let session = Session {
+            member: member.clone(),
+            lease,
+            ended: ended.clone(),
+            sequence: Arc::default(),
+            _end: Arc::new(ended.clone().drop_guard()),
+        };
+        tokio::spawn(async move {
+            ended.run_until_cancelled(keep_alive(&member, lease, ttl, requested)).await;
+            ended.cancel();
+            if let Err(error) = revoke(&member, lease).await {
+                tracing::debug!(%error, "the lease of a session is left to expire");
+            }
+        });
+        Ok(session)
+    }
+}
+
+impl Session {
+    /// The session's lease. Keys that are attached to it are deleted when the session ends.
+    pub fn lease(&self) -> LeaseId {
+        self.lease
+    }
+
+    /// Whether the session is known to be [lost](Self::lost).
+    pub fn is_lost(&self) -> bool {
+        self.ended.is_cancelled()
+    }
+
+    /// Waits until the session is closed, its member stops, a renewal finds the lease revoked, or no renewal is confirmed
+    /// within the time to live. A lost session never recovers. Cancel-safe.
+    pub async fn lost(&self) {
+        self.ended.cancelled().await;
+    }
+
+    /// Waits for a lock, in order of arrival. The lock is not reentrant. It owns all keys under `NAME/`.
+    ///
+    /// Cancel-safe: dropping the future leaves the queue. If the request to enter the queue has an unknown outcome, this
+    /// returns the error and ends the session, because the key could still appear later.
+    pub async fn lock(&self, name: impl AsRef<[u8]>) -> Result<Lock, LockError> {
+        self.campaign(name, Bytes::new()).await
+    }
+
+    /// Waits to become the leader of an election: a [`lock`](Self::lock) whose holder publishes a value.
+    pub async fn campaign(&self, name: impl AsRef<[u8]>, value: impl Into<Bytes>) -> Result<Lock, LockError> {
+        self.acquire(to_bytes(name), value.into()).await
+    }
+
+    /// Ends the session, including its clones, and releases its locks. After an error, the lease expires instead.
+    pub async fn close(self) -> Result<(), Error> {
+        self.ended.cancel();
+        revoke(&self.member, self.lease).await
+    }
+
+    #[boxed]
+    async fn acquire(&self, name: Bytes, value: Bytes) -> Result<Lock, LockError> {
+        if self.is_lost() {
+            return Err(LockError::Lost);
+        }
+        let ended = self.ended.child_token();
+        let release = ended.clone().drop_guard();
+        let (sender, acquired) = oneshot::channel();
+        tokio::spawn(self.clone().hold(name, value, sender, ended.clone()));
+        let key = acquired.await.unwrap_or(Err(LockError::Lost))?;
+        Ok(Lock { key, ended, _release: release, session: self.clone() })
+    }
+
+    /// Keeps a key in a queue until `ended` is cancelled, and reports when the key is first.
+    async fn hold(
+        self,
+        name: Bytes,
+        value: Bytes,
+        acquired: oneshot::Sender<Result<QueueKey, LockError>>,
+        ended: CancellationToken,
+    ) {
+        let key = match self.enqueue(&name, value).await {
+            Ok(key) => key,
+            Err(error) => {
+                drop(acquired.send(Err(error)));
+                return;
+            }
+        };
+        let holding = async {
+            let first = retry(|| key.wait_first(&self.member, &name, None)).await;
+            // After an error, the caller cancels `ended`.
+            drop(acquired.send(first.map(|_| key.clone())));
+            retry(|| key.deleted(&self.member)).await
+        };
+        ended.run_until_cancelled(Box::pin(holding)).await;
+        ended.cancel();
+        if let Some(Err(error)) = self.ended.run_until_cancelled(retry(|| key.delete(&self.member))).await {
+            tracing::warn!(%error, "ending a session because one of its locks could not be released");
+            self.ended.cancel();
+        }
+    }
+
+    async fn enqueue(&self, name: &[u8], value: Bytes) -> Result<QueueKey, LockError> {
+        let suffix = format!("-{}", self.sequence.fetch_add(1, Ordering::Relaxed));
+        match QueueKey::try_put(&self.member, name, self.lease, &suffix, value).await {
+            Ok((key, ..)) => Ok(key),
+            Err(Error::LeaseNotFound) => {
+                self.ended.cancel();
+                Err(LockError::Lost)
+            }
+            Err(unknown @ (Error::Timeout(_) | Error::Unavailable(_) | Error::Internal(_))) => {
+                self.ended.cancel();
+                Err(unknown.into())
+            }
+            Err(refused) => Err(refused.into()),
+        }
+    }
+}
+
+impl fmt::Debug for Session {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Session").field("lease", &self.lease).finish_non_exhaustive()
+    }
+}
+
+/// Renews a lease until it may have expired. Time counts from when a request was sent, so this returns no later than the
+/// leader expires the lease.
+async fn keep_alive(member: &Handle, lease: LeaseId, ttl: Duration, mut renewed: Instant) {
+    loop {
+        sleep_until(renewed + ttl / 3).await;
+        let sent = Instant::now();
+        match timeout_at(renewed + ttl, retry(|| member.lease_keep_alive(lease))).await {
+            Ok(Ok(_)) => renewed = sent,
+            Ok(Err(_)) | Err(_) => return,
+        }
+    }
+}
+
+async fn revoke(member: &Handle, lease: LeaseId) -> Result<(), Error> {
+    match member.lease_revoke(lease).await {
+        Ok(_) | Err(Error::LeaseNotFound) => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
+/// Repeats an idempotent request after transient errors. Callers bound it by the lifetime of the session.
+async fn retry<T, E, F>(mut request: impl FnMut() -> F) -> Result<T, LockError>
+where
+    E: Into<LockError>,
+    F: Future<Output = Result<T, E>>,
+{
+    loop {
+        let result: Result<T, LockError> = request().await.map_err(Into::into);
+        if !matches!(&result, Err(LockError::Store(error)) if error.is_retryable()) {
+            return result;
+        }
+        sleep(SESSION_RETRY_INTERVAL).await;
+    }
+}
