@@ -92,6 +92,7 @@ mod error;
 #[doc(hidden)]
 pub mod fuzzing;
 pub mod history;
+mod in_memory;
 #[doc(hidden)]
 pub mod lease;
 pub mod level;
@@ -115,6 +116,7 @@ mod x509;
 pub use auth::jwt::Settings as JwtSettings;
 pub use data_dir::{UnsupportedFormat, check_format};
 pub use error::Error;
+pub use in_memory::Memory;
 pub use member::{
     ChangeStream, Handle, Lock, LockError, MemberStatus, MembershipError, Seams, Session, Sizes,
 };

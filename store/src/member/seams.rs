@@ -12,6 +12,8 @@ use crate::level::Level;
 pub struct Seams {
     /// The database; RocksDB if `None`.
     pub engine: Option<Arc<dyn Engine>>,
+    /// The data of an in-memory member; empty if `None`. To restart a member after it has stopped, pass the same value again.
+    pub memory: Option<crate::Memory>,
     /// The disk and the network of Raft, and where work runs that waits for the disk.
     pub raft: raft::Environment,
     /// Sizes, if they are not to be the usual ones.

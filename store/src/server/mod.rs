@@ -9,7 +9,6 @@
 //! What the member does is in [`member`](crate::member), and the gRPC API in [`service`](crate::service). This module
 //! puts them together, and stops them in the right order.
 
-mod in_memory;
 mod listeners;
 
 use std::sync::Arc;
@@ -23,6 +22,7 @@ use crate::Error;
 use crate::clock::now_unix_ms;
 use crate::data_dir::{self, Identity, damage};
 use crate::engine;
+use crate::in_memory::{self, Scratch};
 use crate::level::Level;
 use crate::limits::KEYS_WATCH_INTERVAL;
 use crate::machine::Machine;
@@ -31,7 +31,6 @@ use crate::member::bootstrap::{self, replace_damaged};
 use crate::member::{Handle, Parts, Seams, run_blocking};
 use crate::options::{Options, Tls};
 use crate::service::Services;
-use in_memory::Scratch;
 pub use listeners::Listeners;
 use listeners::certificates::Certificates;
 

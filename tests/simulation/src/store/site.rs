@@ -212,6 +212,7 @@ impl Site {
             sizes: Some(self.plan.sizes),
             clock: Some(self.clock.start()),
             level: Some(self.level()),
+            memory: None,
         }
     }
 

@@ -16,16 +16,33 @@ use crate::limits::IN_MEMORY_SIZES;
 use crate::member::Seams;
 use crate::options::Options;
 
+/// The state and the log of an in-memory member. Clones share them; see [`Seams::memory`].
+#[derive(Clone)]
+pub struct Memory {
+    /// The paths on `disk` begin with this directory.
+    directory: PathBuf,
+    engine: MemoryEngine,
+    disk: Arc<MemoryDisk>,
+}
+
+impl Default for Memory {
+    fn default() -> Self {
+        let directory = std::env::temp_dir().join(format!("kontiki-{:032x}", rand::random::<u128>()));
+        Self { directory, engine: MemoryEngine::volatile(), disk: Arc::default() }
+    }
+}
+
 /// Puts the state and the log into memory.
 pub fn prepare(options: &mut Options, seams: &mut Seams) -> Result<Scratch, Error> {
     if options.backup_dir.is_some() {
         let detail = "a member in memory makes no backups by itself".to_owned();
         return Err(Error::Options { option: "backup_dir", detail });
     }
-    let scratch = Scratch::create()?;
+    let Memory { directory, engine, disk } = seams.memory.take().unwrap_or_default();
+    let scratch = Scratch::create(directory)?;
     options.data_dir.clone_from(&scratch.0);
-    seams.engine = Some(Arc::new(MemoryEngine::volatile()));
-    seams.raft.disk = Arc::new(MemoryDisk::default());
+    seams.engine = Some(Arc::new(engine));
+    seams.raft.disk = disk;
     // Nothing waits for a disk, so no threads are needed. The check of hashes, which pauses its thread, looks for damaged disks.
     seams.raft.work = raft::Work::Inline;
     options.hash_check_interval_s = 0;
@@ -38,8 +55,7 @@ pub fn prepare(options: &mut Options, seams: &mut Seams) -> Result<Scratch, Erro
 pub struct Scratch(PathBuf);
 
 impl Scratch {
-    fn create() -> Result<Self, Error> {
-        let path = std::env::temp_dir().join(format!("kontiki-{:032x}", rand::random::<u128>()));
+    fn create(path: PathBuf) -> Result<Self, Error> {
         match DirBuilder::new().mode(0o700).create(&path) {
             Ok(()) => Ok(Self(path)),
             Err(error) => Err(Error::Directory { path, detail: error.to_string() }),
