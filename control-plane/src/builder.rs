@@ -46,7 +46,11 @@ use crate::{
 #[derive(Clone, Default)]
 #[must_use = "a server runs only after `start`"]
 pub struct Builder {
-    options: Options,
+    pub(crate) options: Options,
+    /// See [`Plan::default_certificate`].
+    pub(crate) default_certificate: Option<(Pem, Pem)>,
+    /// See [`Plan::sandbox`].
+    pub(crate) sandbox: Option<store::Seams>,
     // Kept apart from the options until the start, so that the order of the calls does not matter.
     name: Option<String>,
     storage: Option<Storage>,
@@ -302,7 +306,16 @@ impl Builder {
         let mut built_in =
             built_in::plugins(&options, &pki, rotating_ca, std::mem::take(&mut self.scheduler_plugins))?;
         built_in.retain(|ours| self.plugins.iter().all(|theirs| theirs.name() != ours.name()));
-        let Self { plugins, host, backups, serving_certificate, authenticator, .. } = self.plugins(built_in);
+        let Self {
+            plugins,
+            host,
+            sandbox,
+            default_certificate,
+            backups,
+            serving_certificate,
+            authenticator,
+            ..
+        } = self.plugins(built_in);
         let plan = Plan {
             options,
             in_memory,
@@ -310,6 +323,8 @@ impl Builder {
             pki,
             ca,
             host,
+            sandbox,
+            default_certificate,
             peer_listener,
             crds,
             plugins,

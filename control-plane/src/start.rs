@@ -45,6 +45,10 @@ pub(crate) struct Plan {
     /// The cluster CA as it is rotated; `None` in a server that takes no part in rotations.
     pub(crate) ca: Option<tokio::sync::watch::Sender<controllers::ClusterCa>>,
     pub(crate) host: Option<Host>,
+    /// Set for envtest: replaces the serving certificate from the cluster CA for all clients.
+    pub(crate) default_certificate: Option<(Pem, Pem)>,
+    /// Set by the test fixture, which supplies the store's memory and dialer, and runs the whole server on one runtime.
+    pub(crate) sandbox: Option<store::Seams>,
     /// The socket of `listen_peer`, if it had to be bound before the other servers could be told its port.
     pub(crate) peer_listener: Option<TcpListener>,
     pub(crate) crds: Vec<crds::Definition>,
@@ -116,6 +120,7 @@ pub(crate) async fn start(mut plan: Plan, startup: &mut Startup) -> Result<Contr
     let tidied = registry.clone();
     let tidying = stop.clone().run_until_cancelled_owned(async move { tidied.tidy_past().await });
     tasks.spawn("the upkeep of history", tidying.map(|_| Ok(())).boxed());
+    let has_own_threads = plan.host.is_none() && plan.sandbox.is_none();
     let api_options = api_options(&plan)?;
     let Plan { options, in_memory, pki, ca, host, crds, mut plugins, .. } = plan;
     let server = match host {
@@ -203,7 +208,7 @@ pub(crate) async fn start(mut plan: Plan, startup: &mut Startup) -> Result<Contr
         connect: Arc::new(move |to| connect(to).map_ok(drop).boxed()),
     };
     let (name, leadership_s) = (options.name.clone(), options.leadership_s);
-    let hosting = Hosting { name, leadership_s, liveness, has_own_threads: host.is_none() };
+    let hosting = Hosting { name, leadership_s, liveness, has_own_threads };
     let is_bootstrapped = CancellationToken::new();
     #[cfg(feature = "multicluster")]
     if host.is_none() && options.apis == registry::Apis::Kubernetes {
@@ -356,8 +361,7 @@ fn api_options(plan: &Plan) -> Result<apiserver::Options, Error> {
     let mut api_options = apiserver::Options::default();
     api_options.bind = options.listen;
     api_options.bind_shared = options.listen_shared;
-    api_options.certificate = server.0;
-    api_options.key = server.1;
+    (api_options.certificate, api_options.key) = plan.default_certificate.clone().unwrap_or(server);
     api_options.client_ca = match plan.ca {
         Some(_) => Pem::Path(options.authorities().join("ca.crt")),
         None => Pem::Inline(pki.ca().to_owned()),

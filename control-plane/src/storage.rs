@@ -24,7 +24,13 @@ pub(crate) async fn start_member(plan: &mut Plan) -> Result<store::Server, Error
         (None, Some(listener)) => {
             store::Server::start_on(options, store::Listeners { peer: vec![listener], client: Vec::new() })
         }
-        (None, None) => store::Server::start(options),
+        (None, None) => match plan.sandbox.clone() {
+            Some(seams) => {
+                let listeners = store::Listeners::bind(&options)?;
+                store::Server::start_with(options, listeners, seams)
+            }
+            None => store::Server::start(options),
+        },
     };
     let has_no_store = matches!(plan.start, Start::Join(_));
     started.await.map_err(|why| match why {

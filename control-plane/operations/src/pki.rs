@@ -120,6 +120,11 @@ impl Pki {
         &self.trusted
     }
 
+    /// Adds PEM certificates to the bundle of trusted CAs, in memory only. Those CAs can then issue certificates for any user.
+    pub fn trusting(self, certificates: &str) -> Self {
+        Self { trusted: format!("{}\n{certificates}", self.trusted.trim_end()), ..self }
+    }
+
     /// The certificate of the one CA that issues certificates, as PEM.
     pub fn signer(&self) -> &str {
         self.authority.certificate()

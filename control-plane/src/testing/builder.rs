@@ -1,16 +1,19 @@
 //! What a test cluster consists of, and its start.
 
 use std::{
-    io,
     net::{Ipv4Addr, SocketAddr},
     path::PathBuf,
 };
 
 use async_recursion::async_recursion as boxed;
-use tokio::net::TcpSocket;
+use tokio::{net::TcpListener, sync::watch, task::JoinSet};
 
-use super::{Cluster, Error, User, Webhooks, limits, manifests, nodes::Nodes};
-use crate::ControlPlane;
+use super::{
+    Cluster, Error, User, Webhooks, manifests, network,
+    nodes::{self, Nodes},
+    slot::Slot,
+};
+use crate::{ControlPlane, limits::CLUSTER_SERVERS_MAX};
 
 /// Describes a [`Cluster`].
 ///
@@ -45,7 +48,7 @@ impl Builder {
         Self { control_plane, ..self }
     }
 
-    /// The number of servers, at least one. Of three, the test can kill one.
+    /// The number of servers, from 1 to 9, which are named `server-1`, `server-2` and so on.
     pub fn servers(self, servers: usize) -> Self {
         Self { servers: servers.max(1), ..self }
     }
@@ -70,8 +73,11 @@ impl Builder {
     /// Starts the cluster. Returns when the API serves, the CRDs are established and the nodes are ready.
     #[boxed]
     pub async fn start(self) -> Result<Cluster, Error> {
-        if self.nodes > limits::NODES_MAX {
-            return Err(Error::TooManyNodes);
+        if self.servers > CLUSTER_SERVERS_MAX {
+            return Err(crate::Error::Options(format!(
+                "a test cluster has at most {CLUSTER_SERVERS_MAX} servers"
+            ))
+            .into());
         }
         let mut control_plane = self.control_plane.in_memory();
         for path in &self.crd_paths {
@@ -82,11 +88,16 @@ impl Builder {
                 control_plane = control_plane.crd(crd);
             }
         }
-        let (servers, address) = start_servers(control_plane, self.servers).await?;
-        let admin = User::issue(servers[0].pki(), address, "kubernetes-admin", &["system:masters"])?;
-        let nodes = Nodes::start(&servers, self.nodes).await?;
-        let cluster = Cluster { _nodes: nodes, quorum: servers.len() / 2 + 1, servers, address, admin };
-        cluster.serving().await?;
+        let mut cluster = spawn_servers(control_plane, self.servers).await?;
+        // A server that fails may be the one that the others wait for.
+        let settled = tokio::select! {
+            settled = cluster.settle() => settled,
+            () = cluster.failed() => Err(Error::NoMajority),
+        };
+        if let Err(error) = settled {
+            return Err(cluster.take_failure().await.unwrap_or(error));
+        }
+        cluster._nodes = Some(Nodes::start(&cluster.servers, self.nodes, nodes::connect).await?);
         // Last, because nobody may be answering them yet.
         if let Some(webhooks) = &self.webhooks {
             webhooks.install(&cluster.servers[0]).await?;
@@ -95,26 +106,36 @@ impl Builder {
     }
 }
 
-/// Also returns the address for clients. Several servers share a port, so that any client fails over by connecting again.
-async fn start_servers(
-    control_plane: crate::Builder,
-    count: usize,
-) -> Result<(Vec<ControlPlane>, SocketAddr), Error> {
-    if count == 1 {
-        let server = control_plane.start().await?;
-        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, server.address().port()));
-        return Ok((vec![server], address));
+/// Returns a cluster whose servers listen, but may not be ready yet.
+async fn spawn_servers(control_plane: crate::Builder, count: usize) -> Result<Cluster, Error> {
+    let (partition, backends) =
+        (watch::Sender::new(network::Partition::new()), watch::Sender::new(Vec::new()));
+    let mut slots = Slot::cluster(&control_plane, count).map_err(Error::Port)?;
+    let mut servers = vec![slots[0].spawn(partition.subscribe()).await?];
+    let keys = servers[0].pki().clone();
+    for slot in &mut slots {
+        slot.builder = slot.builder.clone().keys(keys.clone());
+        if slot.process.is_none() {
+            servers.push(slot.spawn(partition.subscribe()).await?);
+        }
     }
-    let reservation = reserve_port().map_err(Error::Port)?;
-    let address = reservation.local_addr().map_err(Error::Port)?;
-    let control_plane = control_plane.configure(|options| options.listen_shared = Some(address));
-    Ok((control_plane.start_cluster(count).await?, address))
-}
-
-/// A socket that never listens. It keeps other programs from the port until the servers have bound it.
-fn reserve_port() -> io::Result<TcpSocket> {
-    let socket = TcpSocket::new_v4()?;
-    socket.set_reuseport(true)?;
-    socket.bind(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))?;
-    Ok(socket)
+    let mut address = SocketAddr::from((Ipv4Addr::LOCALHOST, servers[0].address().port()));
+    let mut balancer = JoinSet::new();
+    if count > 1 {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.map_err(Error::Port)?;
+        address = listener.local_addr().map_err(Error::Port)?;
+        balancer.spawn(network::balance(listener, backends.subscribe()));
+    }
+    let admin = User::issue(&keys, address, "kubernetes-admin", &["system:masters"])?;
+    Ok(Cluster {
+        _nodes: None,
+        _balancer: balancer,
+        servers,
+        slots,
+        partition,
+        backends,
+        keys,
+        address,
+        admin,
+    })
 }

@@ -18,12 +18,18 @@
 
 mod builder;
 #[cfg(test)]
+mod fault_tests;
+mod faults;
+#[cfg(test)]
 mod history_tests;
 mod limits;
 mod manifests;
+mod network;
 mod nodes;
+mod process;
 #[cfg(test)]
 mod secrecy_tests;
+mod slot;
 #[cfg(test)]
 mod tests;
 mod user;
@@ -31,15 +37,16 @@ mod webhooks;
 
 use std::{net::SocketAddr, path::PathBuf};
 
+use apiserver::Pem;
 use async_recursion::async_recursion as boxed;
-use futures::future::{BoxFuture, join_all, select_all};
+use futures::future::select_all;
 pub use node_sim::{self as simulated, annotations};
-use operations::pki;
-use tokio::net::TcpStream;
+use operations::pki::{self, Pki};
+use tokio::{net::TcpListener, sync::watch, task::JoinSet};
 use tokio_util::sync::CancellationToken;
 
-use self::nodes::Nodes;
 pub use self::{builder::Builder, user::User, webhooks::Webhooks};
+use self::{nodes::Nodes, slot::Slot};
 use crate::ControlPlane;
 
 /// Why a test cluster could not do what was asked.
@@ -81,8 +88,8 @@ pub enum Error {
         #[source]
         source: Box<api::Status>,
     },
-    /// No port is free for the servers to share.
-    #[error("cannot reserve a port on loopback")]
+    /// A port could not be bound.
+    #[error("cannot bind a port")]
     Port(#[source] std::io::Error),
     /// A client could not be set up.
     #[error("cannot make a client")]
@@ -93,6 +100,9 @@ pub enum Error {
     /// The other servers could not go on without this one.
     #[error("without {0} the store would have no quorum")]
     Quorum(String),
+    /// Too many servers are killed, paused or partitioned to elect a leader.
+    #[error("no majority of the servers can reach each other")]
+    NoMajority,
     /// Something that takes moments did not happen in a minute.
     #[error("timed out waiting for {0}")]
     Timeout(&'static str),
@@ -100,12 +110,16 @@ pub enum Error {
 
 /// A running test cluster. Dropping it stops its servers and nodes.
 pub struct Cluster {
-    _nodes: Nodes,
-    /// Those that run; never empty.
+    _nodes: Option<Nodes>,
+    _balancer: JoinSet<()>,
+    /// Declared before `slots`, so that each server is dropped before its runtime.
     servers: Vec<ControlPlane>,
-    /// How many servers the store needs.
-    quorum: usize,
-    /// Where clients connect: the only server, or a port that all servers share.
+    slots: Vec<Slot>,
+    partition: watch::Sender<network::Partition>,
+    /// The servers to which the load balancer sends new connections.
+    backends: watch::Sender<Vec<SocketAddr>>,
+    keys: Pki,
+    /// Where clients connect: the only server, or the load balancer.
     address: SocketAddr,
     admin: User,
 }
@@ -116,7 +130,7 @@ impl Cluster {
         Builder::default()
     }
 
-    /// A kube-rs client with all rights. It connects over TLS, to whichever server is running.
+    /// A kube-rs client with all rights. Its new connections go to servers that have no fault.
     pub fn client(&self) -> Result<kube::Client, Error> {
         self.admin.client()
     }
@@ -134,75 +148,58 @@ impl Cluster {
     /// # Ok(()) }
     /// ```
     pub fn user(&self, name: &str, groups: &[&str]) -> Result<User, Error> {
-        User::issue(self.servers[0].pki(), self.address, name, groups)
+        User::issue(&self.keys, self.address, name, groups)
     }
 
-    /// The servers that are running.
+    /// The servers that have not been killed.
     pub fn servers(&self) -> &[ControlPlane] {
         &self.servers
     }
 
-    /// The server that leads the store. Waits if an election is under way.
-    pub fn leader(&self) -> BoxFuture<'_, Result<&ControlPlane, Error>> {
-        let leads =
-            |server: &ControlPlane| server.store().is_some_and(|store| store.leadership_now().is_self);
-        let servers = self.servers.as_slice();
-        Box::pin(async move {
-            let at = wait_for("a leader", || std::future::ready(servers.iter().position(leads))).await?;
-            Ok(&servers[at])
-        })
-    }
-
-    /// Kills the server that leads the store, as [`Cluster::kill`] does, and returns its name.
-    ///
-    /// ```no_run
-    /// # async fn example() -> Result<(), kontiki::testing::Error> {
-    /// let mut cluster = kontiki::testing::Cluster::builder().servers(3).start().await?;
-    /// let killed = cluster.kill_leader().await?;
-    /// assert_ne!(cluster.leader().await?.name(), killed);
-    /// # Ok(()) }
-    /// ```
+    /// Waits until a server fails without having been killed; [`run`](Self::run) then returns its error. Cancel safe.
     #[boxed]
-    pub async fn kill_leader(&mut self) -> Result<String, Error> {
-        let name = self.leader().await?.name().to_owned();
-        self.kill(&name).await?;
-        Ok(name)
-    }
-
-    /// Ends a server as a crash would: it hands nothing over, and its connections break. Returns when the others serve again.
-    /// Clients reach them at the same address.
-    #[boxed]
-    pub async fn kill(&mut self, name: &str) -> Result<(), Error> {
-        let at = self.servers.iter().position(|server| server.name() == name);
-        let at = at.ok_or_else(|| Error::NoSuchServer(name.to_owned()))?;
-        if self.servers.len() <= self.quorum {
-            return Err(Error::Quorum(name.to_owned()));
+    pub async fn failed(&self) {
+        let ends: Vec<_> =
+            self.servers.iter().map(|server| Box::pin(server.tasks.has_ended.cancelled())).collect();
+        // A failed restart can leave no server.
+        if !ends.is_empty() {
+            select_all(ends).await;
         }
-        let address = self.servers.remove(at).address();
-        let is_gone = move || async move { TcpStream::connect(address).await.err() };
-        wait_for("the killed server to stop listening", is_gone).await?;
-        self.leader().await?;
-        self.serving().await
     }
 
     /// Keeps the cluster running until a server fails. It is for programs that only host a cluster.
     #[boxed]
-    pub async fn run(self) -> Result<(), Error> {
-        let Self { _nodes, servers, .. } = self;
-        let running = servers.into_iter().map(|server| Box::pin(server.run(CancellationToken::new())));
-        Ok(select_all(running).await.0?)
+    pub async fn run(mut self) -> Result<(), Error> {
+        self.failed().await;
+        Err(self.take_failure().await.unwrap_or(Error::NoMajority))
     }
 
-    /// Waits until all servers are ready and take connections at the clients' address.
-    async fn serving(&self) -> Result<(), Error> {
-        let (servers, address) = (self.servers.as_slice(), self.address);
-        let is_serving = move || async move {
-            let checks: Vec<_> = servers.iter().map(|server| server.ready()).collect();
-            let are_ready = join_all(checks).await.iter().all(Result::is_ok);
-            (are_ready && TcpStream::connect(address).await.is_ok()).then_some(())
-        };
-        wait_for("the servers to be ready", is_serving).await
+    /// Removes a server that has failed, if there is one, and returns its error.
+    async fn take_failure(&mut self) -> Option<Error> {
+        let index = self.servers.iter().position(|server| server.tasks.has_ended.is_cancelled())?;
+        self.servers.remove(index).run(CancellationToken::new()).await.err().map(Error::from)
     }
+}
+
+/// Runs the API server of `kontiki envtest` until it fails.
+///
+/// envtest starts its tests as soon as `/healthz` responds, so `address` opens only when the default objects and the nodes are ready.
+#[doc(hidden)]
+#[boxed]
+pub async fn serve_envtest(
+    mut server: crate::Builder,
+    certificate_and_key: (Pem, Pem),
+    nodes: u32,
+    address: SocketAddr,
+) -> Result<(), Error> {
+    server.default_certificate = Some(certificate_and_key);
+    let server = server.in_memory().start().await?;
+    // envtest does not reveal the CA of its serving certificate, so the nodes cannot use TLS.
+    let _nodes = Nodes::start(std::slice::from_ref(&server), nodes, nodes::connect_in_memory).await?;
+    let listener = TcpListener::bind(address).await.map_err(Error::Port)?;
+    let mut balancer = JoinSet::new();
+    balancer.spawn(network::balance(listener, watch::channel(vec![server.address()]).1));
+    Ok(server.run(CancellationToken::new()).await?)
 }
 
 /// Calls `check` until it finds something.

@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::{
-    Error,
+    Error, limits,
     simulated::{self, Machine, Watches},
     wait_for,
 };
@@ -17,6 +17,9 @@ use crate::ControlPlane;
 
 /// The range that RFC 2544 reserves for benchmarks, so no real machine has these addresses.
 const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 0);
+
+/// Connects the node with the given name to the servers.
+type Connect = fn(&[ControlPlane], &str) -> Result<Arc<dyn Objects>, Error>;
 
 /// The agents of the nodes. They end when this is dropped.
 pub(super) struct Nodes {
@@ -26,7 +29,10 @@ pub(super) struct Nodes {
 
 impl Nodes {
     /// Starts `count` nodes, and waits until pods can be scheduled on all of them.
-    pub(super) async fn start(servers: &[ControlPlane], count: u32) -> Result<Self, Error> {
+    pub(super) async fn start(servers: &[ControlPlane], count: u32, connect: Connect) -> Result<Self, Error> {
+        if count > limits::NODES_MAX {
+            return Err(Error::TooManyNodes);
+        }
         let stop = CancellationToken::new();
         let guard = stop.clone().drop_guard();
         let (mut agents, mut shared) = (JoinSet::new(), None);
@@ -55,11 +61,18 @@ impl Nodes {
 }
 
 /// A connection with the identity of the node, which fails over between the servers.
-fn connect(servers: &[ControlPlane], node: &str) -> Result<Arc<dyn Objects>, Error> {
+pub(super) fn connect(servers: &[ControlPlane], node: &str) -> Result<Arc<dyn Objects>, Error> {
     let pki = servers[0].pki();
     let tls = pki.client_tls(&api::identity::node_user(node), &["system:nodes"])?;
     let urls: Vec<String> = servers.iter().map(ControlPlane::url).collect();
     Ok(Arc::new(Remote::connect(&urls, &tls).map_err(|why| Error::Client(why.into()))?))
+}
+
+/// An in-memory connection to the first server, with the identity of the node.
+pub(super) fn connect_in_memory(servers: &[ControlPlane], node: &str) -> Result<Arc<dyn Objects>, Error> {
+    let (user, groups) = (api::identity::node_user(node), vec!["system:nodes".to_owned()]);
+    let caller = registry::Caller { user, groups, ..Default::default() };
+    Ok(Arc::new(Remote::from_channel(servers[0].api().local_channel(caller))))
 }
 
 /// A new node has the taint `not-ready` until the node lifecycle controller has seen that it is ready.

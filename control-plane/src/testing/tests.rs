@@ -32,7 +32,7 @@ fn object<K: DeserializeOwned>(value: Value) -> K {
     serde_json::from_value(value).unwrap()
 }
 
-async fn create_map(maps: &Api<ConfigMap>, name: &str) -> kube::Result<ConfigMap> {
+pub(super) async fn create_map(maps: &Api<ConfigMap>, name: &str) -> kube::Result<ConfigMap> {
     maps.create(&PostParams::default(), &object(json!({"metadata": {"name": name}}))).await
 }
 
@@ -45,7 +45,7 @@ fn refusal<T>(outcome: kube::Result<T>) -> Option<u16> {
 }
 
 /// Creates a Deployment, and waits until its pods are ready.
-async fn deploy(client: kube::Client, name: &str) {
+pub(super) async fn deploy(client: kube::Client, name: &str) {
     let deployments = &Api::<Deployment>::default_namespaced(client);
     let labels = json!({"app": name});
     let template =

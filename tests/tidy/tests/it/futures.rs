@@ -32,6 +32,7 @@ const ENTRANCES: &[&str] = &[
     "control-plane/operations/src/join/tokens.rs",
     "control-plane/src/roles.rs",
     "control-plane/src/testing/builder.rs",
+    "control-plane/src/testing/faults.rs",
     "control-plane/src/testing/mod.rs",
     "control-plane/operations/src/upgrade/connection.rs",
     "node-agent/host/src/local/mod.rs",

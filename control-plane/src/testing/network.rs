@@ -1,0 +1,114 @@
+//! The TCP proxies of a test cluster: a load balancer for clients, and links between store members that can be cut.
+//!
+//! Each member connects to its peers from a loopback address of its own, so a proxy knows both ends of a connection.
+
+use std::{
+    collections::BTreeSet,
+    io,
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+};
+
+use tokio::{
+    io::{copy, copy_bidirectional, sink},
+    net::{TcpListener, TcpSocket, TcpStream},
+    sync::watch,
+    task::JoinSet,
+};
+use tonic::transport::{Channel, Endpoint};
+
+use super::limits;
+use crate::limits::CLUSTER_SERVERS_MAX;
+
+/// The [`source`] addresses of the servers that are cut off from the rest.
+pub(super) type Partition = BTreeSet<IpAddr>;
+
+/// The dialer of each server. Dialers are function pointers, which cannot capture an address.
+pub(super) const DIALERS: [store::raft::Dial; CLUSTER_SERVERS_MAX] =
+    [dial::<0>, dial::<1>, dial::<2>, dial::<3>, dial::<4>, dial::<5>, dial::<6>, dial::<7>, dial::<8>];
+
+fn dial<const INDEX: usize>(endpoint: Endpoint) -> Channel {
+    endpoint.local_address(Some(source(INDEX))).connect_lazy()
+}
+
+/// The address from which the server with this index connects to its peers.
+pub(super) fn source(index: usize) -> IpAddr {
+    Ipv4Addr::new(127, 0, 0, index as u8 + 1).into()
+}
+
+/// A reserved port. A server can listen on it, and the kernel assigns it to no other socket while that server is down.
+pub(super) struct Port {
+    pub(super) address: SocketAddr,
+    _reservation: TcpSocket,
+}
+
+impl Port {
+    pub(super) fn on_loopback() -> io::Result<Self> {
+        Self::reserve((Ipv4Addr::LOCALHOST, 0).into())
+    }
+
+    pub(super) fn reserve(address: SocketAddr) -> io::Result<Self> {
+        let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+        socket.set_reuseaddr(true)?;
+        socket.bind(address)?;
+        Ok(Self { address: socket.local_addr()?, _reservation: socket })
+    }
+}
+
+/// Forwards new connections to the current backends, round robin.
+pub(super) async fn balance(listener: TcpListener, backends: watch::Receiver<Vec<SocketAddr>>) {
+    let mut connections = JoinSet::new();
+    for turn in 0_usize.. {
+        let (mut stream, _) = accept(&listener, &mut connections).await;
+        let backends = backends.borrow();
+        if let Some(backend) = turn.checked_rem(backends.len()).map(|index| backends[index]) {
+            connections.spawn(async move { _ = forward(&mut stream, backend).await });
+        }
+    }
+}
+
+/// Forwards peer connections to the server with this index. Traffic that crosses the partition is silently discarded.
+pub(super) async fn link(
+    listener: TcpListener,
+    index: usize,
+    target: SocketAddr,
+    partition: watch::Receiver<Partition>,
+) {
+    let mut connections = JoinSet::new();
+    loop {
+        let (mut stream, from) = accept(&listener, &mut connections).await;
+        let is_cut = move |side: &Partition| side.contains(&from.ip()) != side.contains(&source(index));
+        let mut partition = partition.clone();
+        connections.spawn(async move {
+            tokio::select! {
+                biased;
+                _ = partition.wait_for(is_cut) => {}
+                _ = forward(&mut stream, target) => return,
+            }
+            // The connection has lost data, so it is closed when the partition heals.
+            let mut discarded = sink();
+            tokio::select! {
+                _ = partition.wait_for(|side| !is_cut(side)) => {}
+                _ = copy(&mut stream, &mut discarded) => {}
+            }
+        });
+    }
+}
+
+async fn accept(listener: &TcpListener, connections: &mut JoinSet<()>) -> (TcpStream, SocketAddr) {
+    loop {
+        while connections.try_join_next().is_some() {}
+        if connections.len() < limits::CONNECTIONS_MAX
+            && let Ok(accepted) = listener.accept().await
+        {
+            return accepted;
+        }
+        tokio::time::sleep(limits::POLL).await;
+    }
+}
+
+async fn forward(client: &mut TcpStream, target: SocketAddr) -> io::Result<()> {
+    let mut server = TcpStream::connect(target).await?;
+    client.set_nodelay(true)?;
+    server.set_nodelay(true)?;
+    copy_bidirectional(client, &mut server).await.map(drop)
+}
