@@ -66,6 +66,7 @@ struct Cli {
 enum Command {
     Up(up::Up),
     Down(down::Down),
+    Envtest(host::envtest::Envtest),
     Status(status::Status),
     Console(console::Console),
     Addon(addon::Addon),
@@ -142,6 +143,7 @@ fn run(command: Command) -> anyhow::Result<()> {
     match command {
         Command::Up(up) => up.run(),
         Command::Down(down) => down.run(),
+        Command::Envtest(envtest) => Ok(envtest.run()?),
         Command::Status(status) => status.run(),
         Command::Addon(addon) => addon.run(),
         Command::History(history) => history.run(),

@@ -18,7 +18,7 @@ const EXAMPLE: &str = "examples/hello.yaml";
 /// that was killed. `kontiki down` ends the cluster.
 ///
 /// With --ephemeral it is a cluster for tests: it stays in the foreground, prints its kubeconfig as one line when it is ready,
-/// and is gone at SIGINT, SIGTERM or SIGHUP.
+/// and exits at SIGINT, SIGTERM or SIGHUP, or with its parent process.
 #[derive(Args)]
 pub struct Up {
     /// Data directory, which holds all files of the cluster
@@ -63,9 +63,8 @@ pub struct Up {
     /// Keep the cluster in memory and in the foreground, and print its kubeconfig; needs no root and no --data-dir
     #[arg(long, conflicts_with_all = ["agents", "isolated", "images", "private_registry"])]
     ephemeral: bool,
-    /// With --ephemeral: install the CustomResourceDefinitions of this directory or file; may be repeated
-    #[arg(long, value_name = "PATH", requires = "ephemeral")]
-    crds: Vec<PathBuf>,
+    #[command(flatten)]
+    ephemeral_options: ephemeral::Options,
     /// Print only errors
     #[arg(long, short)]
     quiet: bool,
@@ -118,8 +117,6 @@ impl Up {
 
     fn run_ephemeral(self) -> anyhow::Result<()> {
         let level = if self.quiet { "error" } else { "warn" };
-        program::start_log_at(&format!("{level},{}", ::store::RAFT_LOG_FILTER), false);
-        program::raise_file_limit();
         let (cluster_cidr, service_cidr) = (self.cluster_cidr, self.service_cidr);
         let control_plane = ControlPlane::builder().configure(|options| {
             options.cluster_cidr = cluster_cidr.unwrap_or(options.cluster_cidr);
@@ -127,13 +124,9 @@ impl Up {
             options.console_listen = Some(([127, 0, 0, 1], 0).into());
             options.console_files = crate::console::files();
         });
-        let mut cluster = Cluster::builder()
-            .control_plane(control_plane)
+        let cluster = Cluster::builder()
             .servers(self.servers.map_or(1, usize::from))
             .nodes(self.simulated_nodes.unwrap_or(0));
-        for path in self.crds {
-            cluster = cluster.crd_directory(path);
-        }
-        Ok(program::block_on(ephemeral::run(cluster, self.kubeconfig))??)
+        Ok(self.ephemeral_options.run(cluster, control_plane, self.kubeconfig.as_deref(), level)?)
     }
 }

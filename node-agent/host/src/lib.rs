@@ -7,6 +7,7 @@
 //!   install       the binary, the configuration and the unit               (`kontiki install`, `uninstall`)
 //!   local         a whole cluster as processes of one machine              (`kontiki up`, `down`, `status`)
 //!   ephemeral     a cluster for tests, in the memory of one process        (`kontiki up --ephemeral`)
+//!   envtest       replacements for the binaries of Go's envtest            (`kontiki envtest`)
 //!   simulated     thousands of simulated nodes in one process              (`kontiki simulate`)
 //!   rotate        local credentials for a new CA                           (`kontiki rotate`)
 //!   restore       a cluster from a backup, or from its last server         (`kontiki restore`)
@@ -32,6 +33,8 @@ pub mod data_dir;
 pub mod disk_reserve;
 #[cfg(feature = "cluster")]
 pub mod doctor;
+#[cfg(feature = "cluster")]
+pub mod envtest;
 #[cfg(feature = "cluster")]
 pub mod ephemeral;
 #[cfg(feature = "cluster")]

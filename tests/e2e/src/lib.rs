@@ -29,6 +29,8 @@ mod refusals;
 #[cfg(test)]
 mod scripts;
 #[cfg(test)]
+mod test_clusters;
+#[cfg(test)]
 mod thin_binaries;
 
 /// A path relative to `tests/e2e`. It is resolved at run time, because clones may share a build.
