@@ -1,13 +1,19 @@
 //! The users of a test cluster.
 
-use std::net::SocketAddr;
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use apiserver::pki::Issued;
-use base64::{Engine as _, engine::general_purpose::STANDARD};
+use http::Request;
+use http_body_util::BodyExt as _;
+use http_client::{BoxError, tls::Trust};
+use kube::client::{Body, middleware::BaseUriLayer, retry::RetryPolicy};
 use operations::pki::{self, Pki};
-use rustls::pki_types::{CertificateDer, pem::PemObject as _};
+use tower::ServiceBuilder;
 
 use super::Error;
+
+/// The default of kube-rs.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Somebody with a client certificate for a [`Cluster`](super::Cluster); see [`Cluster::user`](super::Cluster::user).
 #[derive(Clone)]
@@ -30,12 +36,17 @@ impl User {
 
     /// A kube-rs client with this user's certificate.
     pub fn client(&self) -> Result<kube::Client, Error> {
-        let connect = || -> Result<kube::Client, Box<dyn std::error::Error + Send + Sync>> {
-            let mut config = kube::Config::new(self.url.parse()?);
-            config.root_cert = Some(vec![CertificateDer::from_pem_slice(self.ca.as_bytes())?.to_vec()]);
-            config.auth_info.client_certificate_data = Some(STANDARD.encode(&self.issued.certificate));
-            config.auth_info.client_key_data = Some(STANDARD.encode(&self.issued.key).into());
-            Ok(kube::Client::try_from(config)?)
+        // `kube::Client::try_from` would install a default rustls provider for the process.
+        let connect = || -> Result<kube::Client, BoxError> {
+            let trust = Trust::bundle(self.ca.as_bytes())?;
+            let tls = trust.with_identity(self.issued.certificate.as_bytes(), self.issued.key.as_bytes())?;
+            let https = http_client::Client::builder(Arc::new(tls)).connect_timeout(CONNECT_TIMEOUT).build();
+            let send = move |request: Request<Body>| {
+                let response = https.request(request.map(|body| body.map_err(BoxError::from).boxed_unsync()));
+                futures::TryFutureExt::err_into::<BoxError>(response)
+            };
+            let layers = ServiceBuilder::new().layer(BaseUriLayer::new(self.url.parse()?));
+            Ok(kube::Client::new(layers.retry(RetryPolicy::server_retry()).service_fn(send), "default"))
         };
         connect().map_err(Error::Client)
     }
