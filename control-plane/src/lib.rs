@@ -129,7 +129,7 @@ pub use kube_client::{KubeContext, NotInProcess};
 pub use options::Options;
 pub use startup::StartStage;
 
-// What the signatures above name, so that this crate is the only dependency.
+// The crates and types that the signatures above name.
 pub use api::{self, Cidrs, Status};
 pub use apiserver::{self, ApiService, Authenticator, Pem};
 pub use async_trait::async_trait;

@@ -10,7 +10,6 @@ pub const DISK: &str = "example.com/disk";
 /// Asks for a copy of a disk.
 #[derive(CustomResource, Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[kube(group = "example.com", version = "v1", kind = "Backup", namespaced, status = "BackupStatus")]
-#[kube(crates(k8s_openapi = "kontiki::k8s_openapi", serde_json = "kontiki::serde_json"))]
 pub struct BackupSpec {
     /// The name of the disk.
     pub disk: String,

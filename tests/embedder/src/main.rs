@@ -1,14 +1,16 @@
-//! Three servers in one process, extended with a kind, a controller, an admission plugin and a scheduler plugin.
-//!
-//! It shows that each has its effect. Then it kills the server that leads the controller, and shows that the controller goes on
-//! elsewhere and that the former leader can no longer write.
+//! An application that embeds Kontiki and makes its own process-wide choices. It reports every check that fails.
 
 mod admission;
 mod backup;
 mod controller;
+mod json;
+mod process;
 mod scheduler;
 
-use std::time::Duration;
+use std::{
+    panic::{AssertUnwindSafe, catch_unwind},
+    time::Duration,
+};
 
 use kontiki::{
     Context, ControlPlane,
@@ -35,8 +37,45 @@ type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error>>;
 /// Each step takes moments. This bound is for an unoptimised build on a busy machine.
 const STEP_MAX: Duration = Duration::from_secs(120);
 
+fn main() -> Result {
+    process::record_logs();
+    let mut failed = Vec::new();
+    let mut check =
+        |name: &'static str, check: &dyn Fn() -> Result| match catch_unwind(AssertUnwindSafe(check)) {
+            Ok(Ok(())) => println!("ok: {name}"),
+            Ok(Err(error)) => failed.push(format!("{name}: {error:?}")),
+            Err(_) => failed.push(format!("{name}: panicked")),
+        };
+    check("failover", &plugins_work_and_fail_over);
+    {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let _context = runtime.enter();
+        let control_plane = ControlPlane::builder().crd(json::definition());
+        let cluster = runtime.block_on(Cluster::builder().control_plane(control_plane).start())?;
+        macro_rules! check_api {
+            ($check:path) => {
+                check(stringify!($check), &|| {
+                    runtime.block_on(timeout(STEP_MAX, $check(cluster.client()?)))?
+                })
+            };
+        }
+        check_api!(json::a_write_without_changes_keeps_the_resource_version);
+        check_api!(json::keys_are_stored_in_order);
+        check_api!(json::fractions_are_numbers_in_every_encoding);
+        check_api!(json::a_large_object_is_stored);
+        check_api!(process::the_binary_and_the_library_both_sign_tokens);
+    }
+    check("log targets", &process::the_log_has_no_routine_messages_of_openraft);
+    check("log level", &process::trace_events_are_compiled);
+    check("rustls", &process::no_rustls_provider_is_installed);
+    check("signals", &process::no_signal_handler_is_installed);
+    if failed.is_empty() { Ok(()) } else { Err(failed.join("; ").into()) }
+}
+
+/// Runs three servers with a kind, a controller, an admission plugin and a scheduler plugin. Then kills the server that leads
+/// the controller, and checks that another takes over and that the former leader can no longer write.
 #[tokio::main]
-async fn main() -> Result {
+async fn plugins_work_and_fail_over() -> Result {
     let (sender, mut terms) = mpsc::channel(8);
     let control_plane = ControlPlane::builder()
         .crd(Backup::crd())

@@ -58,3 +58,29 @@ fn what_is_not_used_is_not_built() {
         }
     }
 }
+
+/// Crate, and the prefix of its features that only a binary may enable.
+const BINARY_ONLY: &[(&str, &str)] = &[
+    ("jsonwebtoken", "aws_lc_rs"),
+    ("jsonwebtoken", "rust_crypto"),
+    ("k8s-openapi", "v1_"),
+    ("serde_json", "arbitrary_precision"),
+    ("serde_json", "preserve_order"),
+    ("tracing", "max_level_"),
+    ("tracing", "release_max_level_"),
+];
+
+#[test]
+fn the_library_enables_no_feature_that_belongs_to_the_binary() {
+    let mut cargo = Command::new(env!("CARGO"));
+    cargo.args("tree --package kontiki --all-features --edges normal --prefix none".split(' '));
+    cargo.args(["--format", "{p} ,{f}"]).env("CARGO_ENCODED_RUSTFLAGS", "");
+    let output = cargo.current_dir(root()).output().expect("cargo runs");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let tree = String::from_utf8_lossy(&output.stdout);
+    for (name, feature) in BINARY_ONLY {
+        let lines: Vec<&str> = tree.lines().filter(|line| line.starts_with(&format!("{name} "))).collect();
+        assert!(!lines.is_empty(), "{name} is not a dependency");
+        assert!(lines.iter().all(|line| !line.contains(&format!(",{feature}"))), "{lines:?}");
+    }
+}

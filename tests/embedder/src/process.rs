@@ -1,0 +1,80 @@
+//! Checks that the library leaves process-wide choices to this binary.
+
+use std::{alloc::System, collections::BTreeSet, sync::Mutex};
+
+use jsonwebtoken::{EncodingKey, Header};
+use k8s_openapi::api::{
+    authentication::v1::{TokenRequest, TokenReview},
+    core::v1::ServiceAccount,
+};
+use kube::{Api, Client, api::PostParams};
+use serde_json::{from_value, json};
+use tracing::{
+    Event, Level, Subscriber,
+    level_filters::{LevelFilter, STATIC_MAX_LEVEL},
+};
+use tracing_subscriber::{Layer, layer::Context, prelude::*};
+
+use crate::Result;
+
+/// Does not compile if the library declares an allocator too.
+#[global_allocator]
+static ALLOCATOR: System = System;
+
+/// The targets of all events at the levels `INFO` and `WARN`.
+static TARGETS: Mutex<BTreeSet<&str>> = Mutex::new(BTreeSet::new());
+
+struct RecordTargets;
+
+impl<S: Subscriber> Layer<S> for RecordTargets {
+    fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
+        if *event.metadata().level() != Level::ERROR {
+            TARGETS.lock().unwrap().insert(event.metadata().target());
+        }
+    }
+}
+
+pub fn record_logs() {
+    tracing_subscriber::registry().with(RecordTargets).with(LevelFilter::INFO).init();
+}
+
+pub fn the_log_has_no_routine_messages_of_openraft() -> Result {
+    let targets = TARGETS.lock().unwrap();
+    assert!(targets.iter().any(|target| target.starts_with("kontiki")), "{targets:?}");
+    assert!(!targets.iter().any(|target| target.starts_with("openraft")), "{targets:?}");
+    Ok(())
+}
+
+pub fn trace_events_are_compiled() -> Result {
+    assert_eq!(STATIC_MAX_LEVEL, LevelFilter::TRACE);
+    Ok(())
+}
+
+/// Using the default provider also installs it.
+pub fn no_rustls_provider_is_installed() -> Result {
+    assert!(rustls::crypto::CryptoProvider::get_default().is_none());
+    Ok(())
+}
+
+pub fn no_signal_handler_is_installed() -> Result {
+    let status = std::fs::read_to_string("/proc/self/status")?;
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigCgt:")).ok_or("no SigCgt")?;
+    let mask = u64::from_str_radix(mask.trim(), 16)?;
+    let caught: Vec<u32> = (1..32).filter(|signal| (mask >> (signal - 1)) & 1 == 1).collect();
+    // The standard library catches SIGBUS and SIGSEGV to report stack overflows.
+    assert_eq!(caught, [7, 11]);
+    Ok(())
+}
+
+pub async fn the_binary_and_the_library_both_sign_tokens(client: Client) -> Result {
+    jsonwebtoken::encode(&Header::default(), &json!({}), &EncodingKey::from_secret(b"secret"))?;
+
+    let (accounts, post) = (Api::<ServiceAccount>::default_namespaced(client.clone()), PostParams::default());
+    accounts.create(&post, &from_value(json!({"metadata": {"name": "robot"}}))?).await?;
+    let request: TokenRequest = from_value(json!({"spec": {}}))?;
+    let issued = json!(accounts.create_token_request("robot", &post, &request).await?);
+    let review = from_value(json!({"spec": {"token": issued["status"]["token"]}}))?;
+    let reviewed = json!(Api::<TokenReview>::all(client).create(&post, &review).await?);
+    assert_eq!(reviewed["status"]["user"]["username"], "system:serviceaccount:default:robot");
+    Ok(())
+}
