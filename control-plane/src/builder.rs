@@ -100,7 +100,7 @@ impl Builder {
     }
 
     /// Joins the cluster of the server at `address`, with a token for servers from `kontiki token create --server` or
-    /// [`Tokens`](operations::join::tokens::Tokens). Needs a data directory. Once the server has joined, the token is not used.
+    /// [`create_token`](crate::ClusterAdmin::create_token). Needs a data directory. Once the server has joined, the token is not used.
     pub fn join(self, address: impl Into<String>, token: impl Into<String>) -> Self {
         Self { invitation: Some((address.into(), token.into())), ..self }
     }

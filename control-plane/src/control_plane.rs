@@ -7,7 +7,7 @@ use std::{
 
 use async_recursion::async_recursion as boxed;
 use client::{Client, grpc::Remote};
-use operations::{backup, pki::Pki};
+use operations::{ClusterAdmin, backup, pki::Pki};
 use registry::Caller;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
@@ -23,6 +23,7 @@ pub struct ControlPlane {
     pub(crate) pki: Pki,
     pub(crate) address: SocketAddr,
     pub(crate) store: Option<store::Handle>,
+    pub(crate) admin: Option<ClusterAdmin>,
     pub(crate) peer_routes: Option<Routes>,
     pub(crate) backups: Option<Arc<backup::service::Service>>,
     pub(crate) api: apiserver::Handle,
@@ -89,6 +90,11 @@ impl ControlPlane {
     /// The verbs of the API with all rights, in memory.
     pub fn objects(&self) -> Remote {
         as_admin(&self.api)
+    }
+
+    /// Manages the cluster's join tokens, members and backups. Fails for a server without a data directory or a listener.
+    pub fn admin(&self) -> Result<ClusterAdmin, Error> {
+        self.admin.clone().ok_or_else(|| Error::options("`admin` requires a data directory and a listener"))
     }
 
     /// The store below, if it is in this process: watch it, back it up, ask who leads.

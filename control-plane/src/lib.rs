@@ -30,7 +30,7 @@
 //! identity. It is authenticated, authorized and audited as if it came by network (C1), and every write that it makes as a leader
 //! carries the fence of its election (C4).
 //!
-//! Join tokens, backups, key rotation and upgrades are in [`operations`].
+//! [`ControlPlane::admin`] manages join tokens, members and backups. Key rotation and upgrades are in [`operations`].
 //!
 //! # Cargo features
 //!
@@ -144,7 +144,7 @@ pub use kube;
 pub use monitoring;
 #[cfg(feature = "multicluster")]
 pub use multicluster;
-pub use operations::{self, Peer, PodEncryption, files::FileError, presence::Connect};
+pub use operations::{self, ClusterAdmin, Peer, PodEncryption, files::FileError, presence::Connect};
 pub use registry::{
     Apis, Caller, Encoded, Resource,
     admission::{self, AdmissionPlugin},

@@ -134,6 +134,10 @@ pub(crate) async fn start(mut plan: Plan, startup: &mut Startup) -> Result<Contr
     if let Some(authenticator) = plan.authenticator {
         server.set_authenticator(authenticator);
     }
+    let admin = (!in_memory && host.is_none()).then(|| {
+        join::LocalServer::record(&this, address);
+        operations::ClusterAdmin::new(&options.data_dir, Some(address.port()))
+    });
     if let Some(backups) = backups.clone() {
         api.add_report(backups);
     }
@@ -272,6 +276,7 @@ pub(crate) async fn start(mut plan: Plan, startup: &mut Startup) -> Result<Contr
         pki,
         address,
         store,
+        admin,
         peer_routes,
         backups,
         api,

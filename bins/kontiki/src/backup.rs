@@ -9,7 +9,10 @@ use std::{
 use anyhow::{Context as _, ensure};
 use clap::{Args, Subcommand};
 use host::program;
-use operations::backup::{self, Key, Location, Options};
+use operations::{
+    ClusterAdmin,
+    backup::{self, Key, Location, Options},
+};
 
 /// Make, list and verify the backups of a server.
 ///
@@ -100,7 +103,7 @@ impl Backup {
         };
         match &self.command {
             Command::Now => {
-                let made = program::block_on(backup::now(&data_dir()?))??;
+                let made = program::block_on(ClusterAdmin::new(data_dir()?, None).backup())??;
                 println!("{}: revision {}, {} bytes, verified", made.location, made.revision, made.bytes);
             }
             Command::List { location, s3 } => {
@@ -155,9 +158,7 @@ fn verify(source: &str, options: &Options, key: &Key) -> anyhow::Result<()> {
 
 /// The backup key of the server in this directory.
 pub fn key_of(data_dir: &Path) -> anyhow::Result<Key> {
-    let named =
-        backup::source(data_dir).ok().and_then(|source| source.options["pkiDir"].as_str().map(PathBuf::from));
-    Ok(Key::of_cluster(&named.unwrap_or_else(|| data_dir.join("pki")))?)
+    Ok(ClusterAdmin::new(data_dir, None).backup_key()?)
 }
 
 impl Schedule {

@@ -7,7 +7,7 @@ use clap::Args;
 use host::{config, kubeconfig, local::state::Layout, program};
 use kontiki::past::Moment;
 use operations::{
-    join::tokens::Tokens,
+    ClusterAdmin,
     pki::{self, Pki},
 };
 
@@ -76,7 +76,7 @@ impl Kubeconfig {
             return Ok(());
         }
         let servers = if self.servers.is_empty() && !layout.exists() {
-            let address = program::block_on(Tokens::of(&dir, port)?.address())?;
+            let address = program::block_on(ClusterAdmin::new(&dir, port).join_address())?;
             vec![address.context("--server says where the API server is")?]
         } else if self.servers.is_empty() {
             let cluster = layout.read().context("--server says where the API server is")?;

@@ -8,7 +8,7 @@ use host::{
     config::{self, Config, Role},
     install, program,
 };
-use operations::join::server;
+use operations::ClusterAdmin;
 
 /// Remove this machine from its cluster, or a server that is lost; `uninstall` also deletes the files.
 ///
@@ -55,7 +55,11 @@ impl Leave {
         if self.server.is_some() || is_of_server(&dir) {
             let is_own = self.server.is_none();
             let (_, port) = config::find_server(Some(dir.clone()), self.port)?;
-            let name = program::block_on(server::leave(&dir, port, self.server))??;
+            let admin = ClusterAdmin::new(&dir, port);
+            let name = match &self.server {
+                Some(name) => program::block_on(admin.remove_member(name))?.map(|()| name.clone())?,
+                None => program::block_on(admin.leave())??,
+            };
             println!("the server {name} has left the cluster");
             if is_own {
                 operations::files::write_private(&dir.join(install::LEFT), b"")?;
@@ -78,5 +82,5 @@ impl Leave {
 }
 
 fn is_of_server(dir: &Path) -> bool {
-    dir.join("pki/ca.key").exists()
+    dir.join("pki/ca.key").exists() || dir.join("store/member.json").exists()
 }

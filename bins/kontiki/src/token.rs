@@ -3,7 +3,10 @@
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use host::{program, upgrade::signature::UpgradeKey};
-use operations::join::tokens::{Listed, Role, SignedDuration, Timestamp, Tokens};
+use operations::{
+    ClusterAdmin,
+    join::tokens::{Listed, Role, SignedDuration, Timestamp},
+};
 use store_ctl::Table;
 
 use crate::location::Location;
@@ -53,7 +56,7 @@ fn parse_ttl(text: &str) -> anyhow::Result<SignedDuration> {
 impl Token {
     pub fn run(self) -> anyhow::Result<()> {
         let (dir, port) = self.location.find()?;
-        let tokens = Tokens::of(&dir, port)?;
+        let admin = ClusterAdmin::new(&dir, port);
         match self.command {
             Command::Create { server, ttl, description, print_join_command } => {
                 let (role, hours) = if server { (Role::Server, 1) } else { (Role::Node, 24) };
@@ -62,10 +65,10 @@ impl Token {
                 // Only the server of an installed machine has a copy of the configuration.
                 let is_installed = dir.join("config.yaml").exists();
                 let address = (print_join_command || is_installed)
-                    .then(|| program::block_on(tokens.address()))
+                    .then(|| program::block_on(admin.join_address()))
                     .transpose()?
                     .transpose()?;
-                let token = program::block_on(tokens.create(role, lifetime, &description))??;
+                let token = program::block_on(admin.create_token(role, lifetime, &description))??;
                 let mut flags = format!("--join {} --token {token}", address.unwrap_or_default());
                 if is_installed && let Ok(key) = UpgradeKey::pinned() {
                     flags += &format!(" --upgrade-key {key}");
@@ -86,9 +89,9 @@ impl Token {
                     }
                 }
             }
-            Command::List => table(&program::block_on(tokens.list())??),
+            Command::List => table(&program::block_on(admin.tokens())??),
             Command::Delete { token } => {
-                program::block_on(tokens.delete(&token))??;
+                program::block_on(admin.delete_token(&token))??;
                 println!("the token is revoked");
             }
         }

@@ -2,6 +2,7 @@
 //!
 //! | module | purpose |
 //! |---|---|
+//! | [`ClusterAdmin`] | join tokens, members and backups of a running cluster |
 //! | [`join`] | servers and nodes join and leave; bootstrap tokens; certificate revocation |
 //! | [`lineage`] | creating a cluster; which cluster a data directory belongs to |
 //! | [`identity`] | refuses cloned data directories, and keeps a node from following another cluster |
@@ -17,6 +18,7 @@
 
 pub mod backup;
 pub mod certificates;
+mod cluster_admin;
 pub mod encryption;
 pub mod files;
 pub mod http;
@@ -31,6 +33,7 @@ pub mod presence;
 pub mod rotation;
 pub mod upgrade;
 
+pub use cluster_admin::ClusterAdmin;
 pub use join::identity;
 
 pub use options::{DEFAULT_SERVER_NAME, NodeOptions, Peer, ServerOptions};

@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::Node;
 use operations::join::{
     Invitation,
     revocation::{Revocations, Revoked},
-    tokens::{Role, Tokens},
+    tokens::Role,
 };
 
 use crate::{ControlPlane, agent};
@@ -18,8 +18,8 @@ async fn a_server_reaches_a_node_through_its_tunnel_until_its_certificate_is_rev
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("server");
     let server = ControlPlane::builder().data_dir(&data).create_cluster().start().await.unwrap();
-    let tokens = Tokens::of(&data, Some(server.address().port())).unwrap();
-    let token = tokens.create(Role::Node, None, "").await.unwrap();
+    let admin = crate::ClusterAdmin::new(&data, None);
+    let token = admin.create_token(Role::Node, None, "").await.unwrap();
     // Nothing leads to the node's address, 192.0.2.1.
     let (address, data_dir) = ([192, 0, 2, 1].into(), dir.path().join("n1"));
     let options = agent::Options { name: "n1".to_owned(), address, data_dir, ..Default::default() };

@@ -69,6 +69,7 @@ const SERVER_NAMES: &[&str] = &[
     "charts",
     "config.yaml",
     "disk-reserve",
+    "endpoint.json",
     "joined.json",
     "left",
     operations::lineage::FILE,

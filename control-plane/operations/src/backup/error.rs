@@ -14,6 +14,9 @@ pub enum Error {
     /// This data directory has no record of a server.
     #[error("no server of this version has run in {0}: start it, or check --data-dir")]
     NoServer(PathBuf),
+    /// The server was started without backups.
+    #[error("backups are not enabled on this server: start it with `Builder::backups`")]
+    Disabled,
     /// The socket in this data directory failed.
     #[error("cannot reach the server in {0} ({1}): it must be running, and this needs root")]
     Unreachable(PathBuf, io::Error),

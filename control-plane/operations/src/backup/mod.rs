@@ -13,7 +13,7 @@
 //! | `backups/` | the archives, unless another location is set |
 //! | `backup-state/status.json` | the [`Status`] |
 //! | `backup-state/server.json` | the [`Source`] |
-//! | `backup-state/socket` | where [`now`] and [`save_snapshot`] reach the server, also while its API is down |
+//! | `backup-state/socket` | where [`ClusterAdmin::backup`](crate::ClusterAdmin::backup) and [`save_snapshot`] reach the server, also while its API is down |
 //!
 //! An embedded server makes no backups unless `kontiki::Builder::backups` asks for them.
 
@@ -49,7 +49,8 @@ pub use key::Key;
 pub use location::{Entry, Location};
 pub use s3::S3Error;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-pub use socket::{is_served, now, save_snapshot};
+pub(crate) use socket::now;
+pub use socket::{is_served, save_snapshot};
 
 use crate::files::failed;
 

@@ -49,7 +49,10 @@ enum Response {
 
 /// Has the running server of this directory make a backup, and returns when that is verified.
 #[boxed]
-pub async fn now(data_dir: &Path) -> Result<Made, Error> {
+pub(crate) async fn now(data_dir: &Path) -> Result<Made, Error> {
+    if data_dir.join("store").exists() && !data_dir.join(STATE).exists() {
+        return Err(Error::Disabled);
+    }
     let (mut stream, mut answer) = (ask(data_dir, BACK_UP).await?.take(ANSWER_BYTES_MAX), Vec::new());
     within(SERVER_TIMEOUT, stream.read_to_end(&mut answer)).await.map_err(unreachable(data_dir))?;
     match serde_json::from_slice(&answer).map_err(|_| Error::Interrupted)? {
@@ -74,7 +77,7 @@ pub async fn save_snapshot(data_dir: &Path, path: &Path) -> Result<Header, Error
     Ok(header)
 }
 
-/// Whether a server runs in this directory that [`now`] and [`save_snapshot`] can ask.
+/// Whether a server runs in this directory that [`save_snapshot`] can ask.
 pub fn is_served(data_dir: &Path) -> bool {
     address(&data_dir.join(STATE))
         .and_then(|(_dir, path)| std::os::unix::net::UnixStream::connect(path))

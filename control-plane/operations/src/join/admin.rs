@@ -5,7 +5,7 @@ use std::path::Path;
 use client::grpc::ClientTls;
 use serde::de::DeserializeOwned;
 
-use super::{Error, SERVER_PORT};
+use super::{Error, LocalServer};
 use crate::pki::Pki;
 
 /// The way to such a server.
@@ -19,8 +19,8 @@ pub struct Admin {
 impl Admin {
     /// For the directory of a server, or of a cluster that `up` started. The audit log shows `user`.
     pub fn of(data_dir: &Path, port: Option<u16>, user: &str) -> Result<Self, Error> {
-        let (pki, port) = (Self::keys_in(data_dir)?, port.unwrap_or(SERVER_PORT));
-        Self::with(&pki, format!("127.0.0.1:{port}"), &Self::tls(&pki, user)?)
+        let pki = Self::keys_in(data_dir)?;
+        Self::with(&pki, LocalServer::address(data_dir, port).to_string(), &Self::tls(&pki, user)?)
     }
 
     /// For the server at `address`, a host and a port, of the cluster whose keys are in the directory `keys`.
@@ -34,7 +34,7 @@ impl Admin {
     }
 
     pub(super) fn keys_in(data_dir: &Path) -> Result<Pki, Error> {
-        let keys = data_dir.join("pki");
+        let keys = LocalServer::pki_dir(data_dir);
         if !keys.exists() {
             return Err(Error::NoKeys(data_dir.to_owned()));
         }

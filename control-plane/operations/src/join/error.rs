@@ -26,6 +26,9 @@ pub enum Error {
     /// No token has this ID.
     #[error("there is no token {0}; `kontiki token list` shows those there are")]
     UnknownToken(String),
+    /// The member to remove was not named.
+    #[error("the member name is empty")]
+    EmptyName,
     /// The expiry of a token is out of range.
     #[error("a token cannot live that long: {0}")]
     Lifetime(jiff::Error),

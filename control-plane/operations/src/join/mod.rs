@@ -20,6 +20,7 @@ pub mod clusterset;
 mod error;
 pub mod identity;
 mod invitation;
+mod local_server;
 pub mod membership;
 pub mod node;
 pub mod peer_url;
@@ -40,6 +41,7 @@ pub use admin::Admin;
 pub use cluster_info::Settings;
 pub use error::Error;
 pub use invitation::Invitation;
+pub use local_server::LocalServer;
 use serde::de::DeserializeOwned;
 pub use token::Token;
 

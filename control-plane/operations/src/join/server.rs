@@ -89,14 +89,8 @@ pub struct Listed {
 
 /// The response to the removal of a server.
 #[derive(Deserialize)]
-struct Removed {
-    name: String,
-}
-
-/// Asks the server that runs from this directory which servers there are.
-#[boxed]
-pub async fn list(data_dir: &Path, port: Option<u16>) -> Result<Servers, Error> {
-    Ok(Admin::of(data_dir, port, "kontiki-status")?.ask(Method::GET, PATH).await?)
+pub(crate) struct Removed {
+    pub(crate) name: String,
 }
 
 /// The options with which a server is to start: one that joins, one that has joined, or one that others may join.
@@ -263,13 +257,4 @@ pub async fn remove_own_member(data_dir: &Path, name: &str, invitation: &Invitat
         admin.ask::<Removed>(Method::DELETE, &membership::path(name, None)).await?;
     }
     Ok(is_member)
-}
-
-/// Removes a server from its cluster, through the one that runs from this directory: that one itself, or another by
-/// its name. Returns the name. A server that is removed ends within seconds.
-#[boxed]
-pub async fn leave(data_dir: &Path, port: Option<u16>, name: Option<String>) -> Result<String, Error> {
-    let admin = Admin::of(data_dir, port, "kontiki-leave")?;
-    let path = membership::path(name.as_deref().unwrap_or_default(), None);
-    Ok(admin.ask::<Removed>(Method::DELETE, &path).await?.name)
 }

@@ -19,14 +19,14 @@ use super::{
     revocation::{Revocations, Revoked},
     server,
     signing::Usage,
-    tokens::{Role, Tokens},
+    tokens::Role,
     upkeep::Upkeep,
 };
 use crate::{NodeOptions, ServerOptions};
 
 struct Cluster {
     server: ControlPlane,
-    tokens: Tokens,
+    admin: crate::ClusterAdmin,
     dir: TempDir,
 }
 
@@ -35,11 +35,11 @@ impl Cluster {
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("server");
         let server = ControlPlane::builder().data_dir(&data).create_cluster().start().await.unwrap();
-        Self { tokens: Tokens::of(&data, Some(server.address().port())).unwrap(), server, dir }
+        Self { admin: crate::ClusterAdmin::new(&data, None), server, dir }
     }
 
     async fn token(&self, role: Role) -> Token {
-        self.tokens.create(role, Some(SignedDuration::from_hours(1)), "for a test").await.unwrap()
+        self.admin.create_token(role, Some(SignedDuration::from_hours(1)), "for a test").await.unwrap()
     }
 
     fn invitation(&self, token: &Token) -> Option<Invitation> {
@@ -98,12 +98,13 @@ async fn a_token_lets_nodes_in_and_nothing_else() {
 
     let foreign = Token { authority: "0".repeat(64), ..token.clone() };
     assert_says(cluster.join(4, "n4", &foreign).await, "the token's CA hash does not match the cluster CA");
-    let expired = cluster.tokens.create(Role::Node, Some(SignedDuration::from_secs(-1)), "").await.unwrap();
+    let expired =
+        cluster.admin.create_token(Role::Node, Some(SignedDuration::from_secs(-1)), "").await.unwrap();
     assert_says(cluster.join(4, "n4", &expired).await, "has expired or was deleted");
     let other = cluster.token(Role::Server).await;
     server::check_invitation(&cluster.invitation(&other).unwrap()).await.unwrap();
-    cluster.tokens.delete(token.id()).await.unwrap();
-    let listed = cluster.tokens.list().await.unwrap();
+    cluster.admin.delete_token(token.id()).await.unwrap();
+    let listed = cluster.admin.tokens().await.unwrap();
     assert_eq!(
         listed.iter().map(|one| (one.id.as_str(), one.role)).collect::<Vec<_>>(),
         [(other.id(), Some(Role::Server))]
@@ -179,8 +180,8 @@ async fn a_node_and_the_membership_follow_a_lone_server_to_its_new_address() {
     };
     crate::lineage::create(&data).unwrap();
     let server = start(1).await.unwrap();
-    let tokens = Tokens::of(&data, Some(server.address().port())).unwrap();
-    let token = tokens.create(Role::Node, None, "").await.unwrap();
+    let admin = crate::ClusterAdmin::new(&data, None);
+    let token = admin.create_token(Role::Node, None, "").await.unwrap();
     let options = NodeOptions {
         join_address: Some(server.url()),
         ..NodeOptions::new("n1", [192, 0, 2, 1].into(), &dir.path().join("n1"))
@@ -204,7 +205,7 @@ async fn a_node_and_the_membership_follow_a_lone_server_to_its_new_address() {
         {
             upkeep.ask_for_servers(&server.url()).await.unwrap();
         }
-        while !server::list(&data, Some(port)).await.unwrap().servers[0].peer_url.contains("127.0.0.2") {}
+        while !admin.members().await.unwrap().servers[0].peer_url.contains("127.0.0.2") {}
     };
     tokio::time::timeout(std::time::Duration::from_secs(30), Box::pin(followed)).await.unwrap();
     server.stop().await.unwrap();

@@ -1,7 +1,5 @@
 //! `kontiki token`: makes, lists and deletes the Secrets of bootstrap tokens, through a server of this machine.
 
-use std::path::Path;
-
 use api::{
     bootstrap_token::{NAMESPACE, SECRET_PREFIX, SECRET_TYPE, is_id},
     identity::{NODE_TOKENS, SERVER_TOKENS},
@@ -12,7 +10,8 @@ use client::typed::Deletion;
 pub use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Secret;
 
-use super::{Admin, Error, Token, cluster_info};
+use super::{Error, Token, cluster_info};
+use crate::ClusterAdmin;
 
 /// What a token lets a machine become.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,18 +35,10 @@ pub struct Listed {
     pub description: String,
 }
 
-/// The tokens of a cluster.
-pub struct Tokens(Admin);
-
-impl Tokens {
-    /// Uses the data directory of a server, or of a cluster that `up` started.
-    pub fn of(data_dir: &Path, port: Option<u16>) -> Result<Self, Error> {
-        Ok(Self(Admin::of(data_dir, port, "kontiki-token")?))
-    }
-
-    /// Makes a token that ends after `lifetime`, or never. Those that have ended are deleted.
+impl ClusterAdmin {
+    /// Creates a join token that expires after `lifetime`, or never. Also deletes expired tokens.
     #[boxed]
-    pub async fn create(
+    pub async fn create_token(
         &self,
         role: Role,
         lifetime: Option<SignedDuration>,
@@ -56,42 +47,44 @@ impl Tokens {
         let now = Timestamp::now();
         let expires = lifetime.map(|lifetime| now.checked_add(lifetime)).transpose();
         let expires = expires.map_err(Error::Lifetime)?;
-        for old in self.list().await?.iter().filter(|old| old.expires.is_some_and(|end| end < now)) {
-            self.remove(&old.id).await?;
+        for old in self.tokens().await?.iter().filter(|old| old.expires.is_some_and(|end| end < now)) {
+            self.delete_secret(&old.id).await?;
         }
-        let token = Token::generate(&self.0.ca)?;
-        self.0.objects().await?.create(&secret(&token, role, expires, description)).await?;
+        let admin = self.connect()?;
+        let token = Token::generate(&admin.ca)?;
+        admin.objects().await?.create(&secret(&token, role, expires, description)).await?;
         Ok(token)
     }
 
     /// The address that other machines join with.
     #[boxed]
-    pub async fn address(&self) -> Result<String, Error> {
-        cluster_info::Settings::join_address(&self.0.objects().await?).await
+    pub async fn join_address(&self) -> Result<String, Error> {
+        cluster_info::Settings::join_address(&self.connect()?.objects().await?).await
     }
 
     /// All bootstrap tokens.
     #[boxed]
-    pub async fn list(&self) -> Result<Vec<Listed>, Error> {
+    pub async fn tokens(&self) -> Result<Vec<Listed>, Error> {
         let options = ListOptions { field_selector: format!("type={SECRET_TYPE}"), ..ListOptions::default() };
-        let all: Vec<Secret> = self.0.objects().await?.list_with(NAMESPACE, &options).await?;
+        let all: Vec<Secret> = self.connect()?.objects().await?.list_with(NAMESPACE, &options).await?;
         Ok(all.iter().filter_map(listed).collect())
     }
 
     /// Revokes a token, which is given whole or by its id. Machines that have joined with it stay.
     #[boxed]
-    pub async fn delete(&self, token: &str) -> Result<(), Error> {
+    pub async fn delete_token(&self, token: &str) -> Result<(), Error> {
         let id = token.split('.').next().unwrap_or_default();
-        if is_id(id) && self.remove(id).await? {
+        if is_id(id) && self.delete_secret(id).await? {
             return Ok(());
         }
         Err(Error::UnknownToken(id.to_owned()))
     }
 
     /// Says whether it was there.
-    async fn remove(&self, id: &str) -> Result<bool, Error> {
+    async fn delete_secret(&self, id: &str) -> Result<bool, Error> {
         let name = format!("{SECRET_PREFIX}{id}");
-        match self.0.objects().await?.delete::<Secret>(NAMESPACE, &name, &Deletion::default()).await {
+        match self.connect()?.objects().await?.delete::<Secret>(NAMESPACE, &name, &Deletion::default()).await
+        {
             Ok(()) => Ok(true),
             Err(why) if why.is_not_found() => Ok(false),
             Err(why) => Err(why.into()),

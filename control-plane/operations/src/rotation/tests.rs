@@ -16,7 +16,7 @@ use crate::{
     join::{
         Admin, Invitation,
         tests::{prepare, remote},
-        tokens::{Role, Tokens},
+        tokens::Role,
         upkeep::Upkeep,
     },
     pki::Pki,
@@ -58,8 +58,7 @@ async fn scenario() {
     let data = dir.path().join("server");
     let server = ControlPlane::builder().data_dir(&data).create_cluster().start().await.unwrap();
     let (admin, old) = (server.client(), server.pki().clone());
-    let token =
-        Tokens::of(&data, Some(server.address().port())).unwrap().create(Role::Node, None, "").await.unwrap();
+    let token = crate::ClusterAdmin::new(&data, None).create_token(Role::Node, None, "").await.unwrap();
     let options = NodeOptions::new("n1", [192, 0, 2, 1].into(), &dir.path().join("n1"));
     let options = prepare(options, Some(Invitation { address: server.url(), token })).await.unwrap();
     let old_node = crate::http::Client::new(&options.tls().unwrap()).unwrap();
@@ -77,8 +76,7 @@ async fn scenario() {
     let new = Pki::load(&data.join("pki")).unwrap();
     assert!(new.ca() == new.signer() && new.ca() != old.ca() && new.store_ca() != old.store_ca());
     assert_eq!(std::fs::read_to_string(&options.ca).unwrap(), new.ca());
-    let token =
-        Tokens::of(&data, Some(server.address().port())).unwrap().create(Role::Node, None, "").await.unwrap();
+    let token = crate::ClusterAdmin::new(&data, None).create_token(Role::Node, None, "").await.unwrap();
     let late = NodeOptions::new("n2", [192, 0, 2, 2].into(), &dir.path().join("n2"));
     let late = prepare(late, Some(Invitation { address: server.url(), token })).await.unwrap();
     assert_eq!(std::fs::read_to_string(&late.ca).unwrap(), new.ca(), "a new node trusts a retired CA");

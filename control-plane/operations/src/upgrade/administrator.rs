@@ -15,8 +15,9 @@ use super::{
     plan::{obstacle_to_finalizing, servers_in_order},
 };
 use crate::{
+    ClusterAdmin,
     http::Error::{Connection, Refused},
-    join::{Admin, server},
+    join::Admin,
 };
 
 /// The reports of more machines would not fit into one object.
@@ -196,7 +197,7 @@ impl Administrator {
     }
 
     async fn cluster(&self) -> Result<Cluster, Error> {
-        let members = server::list(&self.data_dir, self.port).await?;
+        let members = ClusterAdmin::new(&self.data_dir, self.port).members().await?;
         Ok(self.admin.call(|api| async move { Cluster::observe(&api, &members).await }).await?)
     }
 }

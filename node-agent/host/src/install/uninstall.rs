@@ -12,7 +12,7 @@ use async_recursion::async_recursion as boxed;
 use client::error::chain;
 use futures::future::join_all;
 use kontiki::agent;
-use operations::{files, identity, join::server, upgrade};
+use operations::{ClusterAdmin, files, identity, upgrade};
 
 use super::{Error, UNIT_DIR, kubeconfig, require_root, stop, systemctl};
 use crate::{
@@ -162,7 +162,7 @@ pub async fn uninstall(consent: Consent, progress: &(dyn Fn(&str) + Sync)) -> Re
     }
     match departure {
         Departure::Leave => {
-            let name = server::leave(&server_dir, Some(config.api_port()), None).await?;
+            let name = ClusterAdmin::new(&server_dir, Some(config.api_port())).leave().await?;
             files::write_private(&server_dir.join(LEFT), b"")?;
             progress(&format!("the server {name} has left the cluster"));
         }
@@ -235,7 +235,8 @@ fn remaining_node(config: &Config) -> Result<Option<agent::Options>, Error> {
 
 async fn quorum(config: &Config) -> Result<Quorum, QuorumError> {
     let dir = config.data_dir(Role::Server);
-    let listed = tokio::time::timeout(ASK_TIMEOUT, server::list(&dir, Some(config.api_port()))).await;
+    let admin = ClusterAdmin::new(&dir, Some(config.api_port()));
+    let listed = tokio::time::timeout(ASK_TIMEOUT, admin.members()).await;
     let listed = listed.map_err(|_| QuorumError::Timeout)?.map_err(Box::new)?;
     // Without a name in the configuration, one that has joined has the host's, and the first has the default.
     let is_founder = config.get("name").is_none() && !dir.join("joined.json").exists();

@@ -14,8 +14,9 @@ use apiserver::pki::Validity;
 use client::error::chain;
 use nix::unistd::{self, Gid, Uid};
 use operations::{
+    ClusterAdmin,
     files::{self, failed},
-    join::tokens::{self, SignedDuration, Tokens},
+    join::tokens::{self, SignedDuration},
 };
 use rustix::{
     fs::{Mode, OFlags},
@@ -211,9 +212,9 @@ async fn own_token(config: &Config) -> Result<String, operations::join::Error> {
     while health(config, Role::Server).await.is_err() {
         tokio::time::sleep(SERVER_POLL).await;
     }
-    let tokens = Tokens::of(&config.data_dir(Role::Server), Some(config.api_port()))?;
+    let admin = ClusterAdmin::new(config.data_dir(Role::Server), Some(config.api_port()));
     let description = format!("for the node of the server {}", config.name());
-    Ok(tokens.create(tokens::Role::Server, Some(TOKEN_LIFETIME), &description).await?.to_string())
+    Ok(admin.create_token(tokens::Role::Server, Some(TOKEN_LIFETIME), &description).await?.to_string())
 }
 
 fn set_default(config: &mut Config, key: &str, value: &str) {

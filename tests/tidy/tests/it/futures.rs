@@ -26,6 +26,7 @@ const ENTRANCES: &[&str] = &[
     "control-plane/src/agent.rs",
     "control-plane/src/builder.rs",
     "control-plane/src/control_plane.rs",
+    "control-plane/operations/src/cluster_admin.rs",
     "control-plane/operations/src/join/clusterset.rs",
     "control-plane/operations/src/join/node.rs",
     "control-plane/operations/src/join/server.rs",

@@ -1,0 +1,84 @@
+//! Cluster administration, shared by embedders and the `kontiki` command.
+
+use std::path::PathBuf;
+
+use apiserver::membership;
+use async_recursion::async_recursion as boxed;
+use http::Method;
+
+use crate::{
+    backup,
+    join::{
+        Admin, Error, LocalServer,
+        server::{Removed, Servers},
+    },
+};
+
+/// The user name in the audit log.
+const USER: &str = "kontiki-admin";
+
+/// Manages the join tokens, members and backups of a cluster through a server on this machine.
+///
+/// Each call reads the cluster's keys and opens a connection, so a handle stays valid across key rotations.
+///
+/// ```no_run
+/// # async fn example(server: kontiki::ControlPlane) -> Result<(), kontiki::Error> {
+/// for member in server.admin()?.members().await?.servers {
+///     println!("{} at {}", member.name, member.peer_url);
+/// }
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Debug)]
+pub struct ClusterAdmin {
+    data_dir: PathBuf,
+    port: Option<u16>,
+}
+
+impl ClusterAdmin {
+    /// Uses the server that runs in `data_dir`, possibly in another process. `port` overrides the API port that it has recorded there.
+    pub fn new(data_dir: impl Into<PathBuf>, port: Option<u16>) -> Self {
+        Self { data_dir: data_dir.into(), port }
+    }
+
+    /// Lists the members, including those that are down. Requires a quorum.
+    #[boxed]
+    pub async fn members(&self) -> Result<Servers, Error> {
+        Ok(self.connect()?.ask(Method::GET, membership::PATH).await?)
+    }
+
+    /// Removes a member by name or peer URL. If it is running, it stops within seconds. The last voter cannot be removed.
+    #[boxed]
+    pub async fn remove_member(&self, name: &str) -> Result<(), Error> {
+        // The endpoint would remove this server.
+        if name.is_empty() {
+            return Err(Error::EmptyName);
+        }
+        self.remove(name).await.map(drop)
+    }
+
+    /// Removes this server from the cluster and returns its name. The server stops within seconds.
+    #[boxed]
+    pub async fn leave(&self) -> Result<String, Error> {
+        self.remove("").await
+    }
+
+    /// Writes a backup to the server's backup location, and verifies it. Requires a quorum.
+    #[boxed]
+    pub async fn backup(&self) -> Result<backup::Made, backup::Error> {
+        backup::now(&self.data_dir).await
+    }
+
+    /// Reads the key that decrypts the cluster's backups. The server need not be running.
+    pub fn backup_key(&self) -> Result<backup::Key, backup::Error> {
+        backup::Key::of_cluster(&LocalServer::pki_dir(&self.data_dir))
+    }
+
+    pub(crate) fn connect(&self) -> Result<Admin, Error> {
+        Admin::of(&self.data_dir, self.port, USER)
+    }
+
+    async fn remove(&self, name: &str) -> Result<String, Error> {
+        Ok(self.connect()?.ask::<Removed>(Method::DELETE, &membership::path(name, None)).await?.name)
+    }
+}
