@@ -1,5 +1,7 @@
 //! Describes a server and starts it.
 
+mod cluster;
+
 use std::{
     net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener},
     path::PathBuf,
@@ -61,6 +63,7 @@ pub struct Builder {
     disabled_controllers: Vec<String>,
     /// The address and the token.
     invitation: Option<(String, String)>,
+    replicas: Option<crate::Replicas>,
     backups: Option<backup::Options>,
     keys: Option<Pki>,
     host: Option<Host>,
@@ -312,6 +315,7 @@ impl Builder {
             sandbox,
             default_certificate,
             backups,
+            replicas,
             serving_certificate,
             authenticator,
             ..
@@ -330,6 +334,7 @@ impl Builder {
             plugins,
             admission,
             backups,
+            replicas,
             serving_certificate,
             authenticator,
         };
@@ -366,6 +371,7 @@ impl Builder {
 
     /// Joins if that is asked for, and adds what the server remembers of having joined.
     async fn join_cluster(&self, mut options: Options, in_memory: bool) -> Result<Options, Error> {
+        self.check_replicas(&options)?;
         if in_memory || self.host.is_some() {
             return match self.invitation {
                 Some(_) => {
@@ -390,7 +396,8 @@ impl Builder {
                 "a restore into {dir} has not ended: run `kontiki restore` again"
             )));
         }
-        let joined = join::server::prepare(options.operations(), invitation).await?;
+        let joined = self.join_replicas(options.operations()).await?;
+        let joined = join::server::prepare(joined, invitation).await?;
         let mut options = options.joined_as(joined);
         for listen in [&mut options.listen].into_iter().chain(&mut options.console_listen) {
             if options.advertise.is_ipv6() && listen.ip().is_unspecified() {

@@ -63,6 +63,9 @@ pub enum Error {
     /// The cluster was restored without this server.
     #[error(transparent)]
     Superseded(#[from] operations::backup::fence::Superseded),
+    /// A backup could not be restored.
+    #[error("cannot restore the backup")]
+    Restore(#[source] Box<operations::backup::Error>),
     /// Keys or certificates.
     #[error(transparent)]
     Pki(#[from] pki::Error),

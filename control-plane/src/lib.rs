@@ -19,7 +19,7 @@
 //!
 //! | to | call | with |
 //! |---|---|---|
-//! | keep state, and replicate it | [`data_dir`](Builder::data_dir), [`create_cluster`](Builder::create_cluster), [`join`](Builder::join) | |
+//! | keep state, and replicate it | [`data_dir`](Builder::data_dir), [`create_cluster`](Builder::create_cluster), [`join`](Builder::join), [`replicas`](Builder::replicas) | |
 //! | add a kind | [`crd`](Builder::crd) | a [`Crd`], or anything that serializes to a CustomResourceDefinition |
 //! | run a controller | [`plugin`](Builder::plugin) | a [`Plugin`] |
 //! | check or change writes | [`admission`](Builder::admission) | an [`AdmissionPlugin`] |
@@ -144,7 +144,9 @@ pub use kube;
 pub use monitoring;
 #[cfg(feature = "multicluster")]
 pub use multicluster;
-pub use operations::{self, ClusterAdmin, Peer, PodEncryption, files::FileError, presence::Connect};
+pub use operations::{
+    self, ClusterAdmin, Peer, PodEncryption, files::FileError, join::replicas::Replicas, presence::Connect,
+};
 pub use registry::{
     Apis, Caller, Encoded, Resource,
     admission::{self, AdmissionPlugin},

@@ -54,6 +54,7 @@ pub(crate) struct Plan {
     pub(crate) crds: Vec<crds::Definition>,
     pub(crate) plugins: Vec<Arc<dyn Plugin>>,
     pub(crate) admission: registry::admission::Registry,
+    pub(crate) replicas: Option<crate::Replicas>,
     pub(crate) backups: Option<backup::Options>,
     pub(crate) serving_certificate: Option<(Pem, Pem)>,
     pub(crate) authenticator: Option<Arc<dyn apiserver::Authenticator>>,
@@ -80,6 +81,8 @@ pub(crate) async fn start(mut plan: Plan, startup: &mut Startup) -> Result<Contr
         (Arc::new(remote.clone()), None, Some(remote))
     };
     let on_disk = store.clone().filter(|_| !plan.in_memory);
+    let replicas = plan.replicas.take();
+    let founder = replicas.clone().zip(store.clone()).filter(|_| plan.start == Start::Found);
     let mut backups = None;
     if let Some(store) = &on_disk {
         let dialer = plan.host.as_ref().map(Host::dialer);
@@ -159,6 +162,11 @@ pub(crate) async fn start(mut plan: Plan, startup: &mut Startup) -> Result<Contr
     if let Some((member, store)) = etcd_api.filter(|_| !in_memory) {
         let members = Members { options: this.clone(), registry: registry.clone(), member, store };
         server.serve_membership(Box::new(members.clone()));
+        if let Some(replicas) = replicas {
+            let admitting = stop.clone().run_until_cancelled_owned(replicas.admit(members.clone()));
+            let admitting = admitting.map(|result| result.unwrap_or(Ok(())).map_err(Error::from));
+            tasks.spawn("the admission of replicas", admitting.boxed());
+        }
         if options.upgrades {
             let endpoint = upgrade::Endpoint::new(options.name.clone(), registry.clone());
             server.serve_endpoint(upgrade::PATH, Box::new(endpoint));
@@ -245,6 +253,9 @@ pub(crate) async fn start(mut plan: Plan, startup: &mut Startup) -> Result<Contr
     tasks.spawn("the startup log", logging.map(Ok).boxed());
     let crds = crds::Installer { definitions: crds, server_name: options.name.clone(), store: store.clone() };
     let bootstrapping = async move {
+        if let Some((replicas, member)) = founder {
+            stop.run_until_cancelled(replicas.majority(member)).await;
+        }
         let version = registry.catalog().version();
         let Some(created) =
             stop.run_until_cancelled(bootstrap(&registry, dns_address, &progress, &own_api, crds)).await

@@ -14,6 +14,7 @@ use crate::{
     ServerOptions,
     files::{read_text, write_private},
     limits::RENEWAL_CHECK,
+    options::peer_host,
     pki::{self, Error, Pki},
 };
 
@@ -66,9 +67,12 @@ impl CertificateRole {
 
     /// Makes a new one, in memory.
     pub fn create(self, options: &ServerOptions, pki: &Pki) -> Result<Issued, Error> {
+        let peer_url = options.peer_url().unwrap_or_default();
+        let host = peer_host(&peer_url).map(|(host, _)| host);
         Ok(match self {
             Self::Clients => {
                 let mut names = options.tls_san.clone();
+                names.extend(host.map(str::to_owned));
                 names.retain(|name| name.parse::<IpAddr>().is_err());
                 let mut issued =
                     pki.server_with_names(&options.name, &api_addresses(options), &options.domain, &names)?;
@@ -82,7 +86,9 @@ impl CertificateRole {
             Self::Nodes => pki.client("kube-apiserver-kubelet-client", &["system:masters"])?,
             Self::Members => {
                 let listeners: Vec<_> = options.listen_peer.into_iter().chain(options.listen_etcd).collect();
-                pki.store_member(&options.name, &addresses(options, &listeners, &[]))?
+                let ip = host.and_then(|host| host.parse::<IpAddr>().ok());
+                let addresses = addresses(options, &listeners, ip.as_slice());
+                pki.store_member_at(&options.name, &addresses, host.filter(|_| ip.is_none()))?
             }
             Self::Store => pki.store_client("kontiki-apiserver")?,
         })

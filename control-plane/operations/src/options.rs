@@ -85,6 +85,12 @@ pub(crate) fn peer_url(advertise: IpAddr, listen: SocketAddr) -> String {
     format!("https://{}", SocketAddr::new(ip, listen.port()))
 }
 
+/// The host and port of a URL of the form `https://HOST:PORT`. An IPv6 address is returned without brackets.
+pub(crate) fn peer_host(url: &str) -> Option<(&str, u16)> {
+    let (host, port) = url.strip_prefix("https://")?.rsplit_once(':')?;
+    Some((host.trim_matches(['[', ']']), port.parse().ok()?))
+}
+
 /// A node. `kontiki::agent::Options` describes the fields of the same names in full.
 #[derive(Clone, Debug)]
 pub struct NodeOptions {

@@ -163,7 +163,17 @@ impl Pki {
 
     /// A certificate for a member of the store, as a server and as a client of the others.
     pub fn store_member(&self, name: &str, addresses: &[IpAddr]) -> Result<Issued, Error> {
-        let names = ["localhost".to_owned(), name.to_owned()];
+        self.store_member_at(name, addresses, None)
+    }
+
+    /// Like [`store_member`](Self::store_member), and also valid for the DNS name `host`.
+    pub(crate) fn store_member_at(
+        &self,
+        name: &str,
+        addresses: &[IpAddr],
+        host: Option<&str>,
+    ) -> Result<Issued, Error> {
+        let names: Vec<String> = ["localhost", name].into_iter().chain(host).map(str::to_owned).collect();
         Ok(self.store.issue_server(&format!("member:{name}"), &[], &names, addresses)?)
     }
 

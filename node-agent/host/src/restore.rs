@@ -13,8 +13,8 @@ use std::{
 use client::error::chain;
 use operations::{
     backup::{
-        self, Key, Location, Source,
-        restore::{self, Archive, Member},
+        self, Key, Source,
+        restore::{self, Member},
     },
     files::{failed, resolve},
     join::{address, server::PEER_PORT},
@@ -142,21 +142,7 @@ pub fn from_backup(
         own.set(name, value.clone());
     }
     restore::check_empty(&own.data_dir(Role::Server))?;
-    let (location, name) = Location::of_archive(source, &s3_options(&own))?;
-    let (name, verified) = match name {
-        None => backup::choose(&location, key, progress)?,
-        Some(name) => {
-            let (verified, undecryptable) = location.inspect(&name, key)?;
-            match undecryptable {
-                Some(why) if !mode.force => return Err(backup::Error::Undecryptable(why).into()),
-                Some(why) => progress(&format!("warning: {why}. Other objects may be unreadable too")),
-                None => {}
-            }
-            (name, verified)
-        }
-    };
-    let mut archive = Archive::open(&location, &name, key)?;
-    progress(&format!("restoring {}", location.path_of(&name)));
+    let (mut archive, verified) = backup::open_source(source, &s3_options(&own), key, mode.force, progress)?;
     let (theirs, ours) = (&archive.manifest.version, env!("CARGO_PKG_VERSION"));
     if theirs != ours {
         progress(&format!("Kontiki {theirs} made it, and this is {ours}: the nodes may run another version"));

@@ -384,7 +384,7 @@ pub async fn clean_up(data_dir: &Path, registry: &Registry) {
     }
 }
 
-fn block_on<T>(future: impl Future<Output = T>) -> Result<T, Error> {
+pub(super) fn block_on<T>(future: impl Future<Output = T>) -> Result<T, Error> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
     Ok(runtime.map_err(Error::Threads)?.block_on(future))
 }

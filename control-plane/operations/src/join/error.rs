@@ -1,6 +1,9 @@
 //! The errors of joining and leaving.
 
-use std::{net::IpAddr, path::PathBuf};
+use std::{
+    net::{IpAddr, SocketAddr},
+    path::PathBuf,
+};
 
 use super::address::AddressLost;
 use crate::files::FileError;
@@ -52,6 +55,15 @@ pub enum Error {
     /// The data directory belongs to another machine or cluster.
     #[error(transparent)]
     Identity(#[from] crate::identity::Mismatch),
+    /// The list of peers or the shared secret is invalid.
+    #[error(transparent)]
+    Replicas(#[from] super::replicas::InvalidReplicas),
+    /// A replica cannot bind its peer port.
+    #[error("cannot listen for peers at {0}")]
+    Listen(SocketAddr, #[source] std::io::Error),
+    /// A replica cannot read or record which cluster its data directory belongs to.
+    #[error(transparent)]
+    Lineage(#[from] crate::lineage::Error),
     /// This data directory is locked.
     #[error("another process uses {0}")]
     InUse(PathBuf),

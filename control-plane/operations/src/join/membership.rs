@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use api::{Reason, Status};
+use async_recursion::async_recursion as boxed;
 use async_trait::async_trait;
 use proto::etcd::etcdserverpb::{self as pb, cluster_client::ClusterClient};
 use registry::Registry;
@@ -13,10 +14,10 @@ use tonic::{Code, service::Routes};
 use tracing::info;
 
 use super::{
-    read,
+    Error, read,
     server::{Listed, Servers},
 };
-use crate::{Peer, ServerOptions, pki::Pki, presence};
+use crate::{Peer, ServerOptions, files::write_private, pki::Pki, presence};
 
 /// How long the former peer URL of a server has to take a connection.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -32,6 +33,19 @@ pub(super) struct Admitted {
     pub(super) keys: BTreeMap<String, String>,
     /// Whether the keys that encrypt Secrets are in a file of the operator's, which is not among these.
     pub(super) has_own_encryption: bool,
+}
+
+impl Admitted {
+    /// Writes the cluster's keys to the key directory of the new server.
+    pub(super) fn install_keys(&self, options: &ServerOptions) -> Result<(), Error> {
+        if self.has_own_encryption && !options.has_own_encryption {
+            return Err(Error::NoEncryptionConfig);
+        }
+        for (name, text) in Pki::FILES.iter().filter_map(|name| Some((name, self.keys.get(*name)?))) {
+            write_private(&options.pki_dir.join(name), text.as_bytes())?;
+        }
+        Ok(())
+    }
 }
 
 /// The members of the store, as one server changes them.
@@ -82,22 +96,7 @@ impl apiserver::membership::Membership for Members {
             store.member_add(added).await.map_err(of_store)?;
             info!(server = name, peer_url, "a server joins");
         }
-        let started = self.members().await?.into_iter().filter(|member| !member.name.is_empty());
-        let mut peers: Vec<Peer> =
-            started.map(|member| Peer { url: member.peer_ur_ls.concat(), name: member.name }).collect();
-        peers.push(Peer { name: name.to_owned(), url: peer_url.to_owned() });
-        let mut keys = BTreeMap::new();
-        for file in Pki::FILES {
-            let text = read(&self.options.pki_dir.join(file)).map_err(Status::internal)?;
-            keys.extend(text.map(|text| (file.to_owned(), text)));
-        }
-        let has_own_encryption = self.options.has_own_encryption;
-        Ok(json!(Admitted {
-            peers,
-            cluster_token: self.options.cluster_token.clone(),
-            keys,
-            has_own_encryption
-        }))
+        Ok(json!(self.admission(name, peer_url).await?))
     }
 
     async fn update(&self, member: &str, peer_url: &str) -> Result<(), Status> {
@@ -139,6 +138,36 @@ impl apiserver::membership::Membership for Members {
 }
 
 impl Members {
+    /// Adds a member for a replica without data. Its `previous` member is removed, because that one has forgotten its votes.
+    #[boxed]
+    pub(super) async fn replace(&self, previous: Option<u64>, peer: &Peer) -> Result<Admitted, Status> {
+        let mut others = self.members().await?;
+        others.retain(|member| Some(member.id) != previous);
+        is_new(&others, &peer.name, &peer.url)?;
+        let mut store = ClusterClient::new(self.store.clone());
+        if let Some(id) = previous {
+            store.member_remove(pb::MemberRemoveRequest { id }).await.map_err(of_store)?;
+        }
+        let added = pb::MemberAddRequest { peer_ur_ls: vec![peer.url.clone()], ..Default::default() };
+        store.member_add(added).await.map_err(of_store)?;
+        info!(replica = peer.name, is_replacement = previous.is_some(), "admitted a replica");
+        self.admission(&peer.name, &peer.url).await
+    }
+
+    async fn admission(&self, name: &str, peer_url: &str) -> Result<Admitted, Status> {
+        let started = self.members().await?.into_iter().filter(|member| !member.name.is_empty());
+        let mut peers: Vec<Peer> =
+            started.map(|member| Peer { url: member.peer_ur_ls.concat(), name: member.name }).collect();
+        peers.push(Peer { name: name.to_owned(), url: peer_url.to_owned() });
+        let mut keys = BTreeMap::new();
+        for file in Pki::FILES {
+            let text = read(&self.options.pki_dir.join(file)).map_err(Status::internal)?;
+            keys.extend(text.map(|text| (file.to_owned(), text)));
+        }
+        let has_own_encryption = self.options.has_own_encryption;
+        Ok(Admitted { peers, cluster_token: self.options.cluster_token.clone(), keys, has_own_encryption })
+    }
+
     /// The id of the cluster and its members, as far as this member has heard. That needs no majority.
     pub(super) async fn as_known_here(&self) -> Result<(u64, Vec<pb::Member>), Status> {
         let request = pb::MemberListRequest { linearizable: false };

@@ -25,6 +25,7 @@ pub mod membership;
 pub mod node;
 pub mod peer_url;
 mod pinning;
+pub mod replicas;
 pub mod revocation;
 pub mod server;
 mod signing;

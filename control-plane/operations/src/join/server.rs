@@ -19,12 +19,7 @@ use super::{
     peer_url::socket_address,
     read, read_json,
 };
-use crate::{
-    Peer, ServerOptions,
-    files::{write_json, write_private},
-    lineage,
-    pki::Pki,
-};
+use crate::{Peer, ServerOptions, files::write_json, lineage};
 
 /// Port at which the members of the store reach each other unless they are given another, as etcd's.
 pub const PEER_PORT: u16 = api::listeners::STORE_PEERS.port;
@@ -214,12 +209,7 @@ async fn join(mut options: ServerOptions, invitation: &Invitation) -> Result<Joi
         }
         answer => answer?,
     };
-    if admitted.has_own_encryption && !options.has_own_encryption {
-        return Err(Error::NoEncryptionConfig);
-    }
-    for (name, text) in Pki::FILES.iter().filter_map(|name| Some((name, admitted.keys.get(*name)?))) {
-        write_private(&keys.join(name), text.as_bytes())?;
-    }
+    admitted.install_keys(&options)?;
     let ServerOptions { name, advertise, listen_peer, data_dir, .. } = options;
     let Admitted { peers, cluster_token, .. } = admitted;
     let joined = Joined { name, advertise, listen_peer, peers, cluster_token, cluster };

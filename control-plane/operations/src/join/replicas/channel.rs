@@ -1,0 +1,114 @@
+//! Mutual TLS between holders of the shared secret.
+//!
+//! Every replica derives the same Ed25519 key from the secret, presents a self-signed certificate for it, and trusts only that key.
+//! A message is a big-endian `u32` length followed by that many bytes of JSON.
+
+use std::{io, sync::Arc};
+
+use aws_lc_rs::hmac;
+use rustls::{
+    ClientConfig, RootCertStore, ServerConfig,
+    pki_types::{PrivateKeyDer, ServerName},
+    server::WebPkiClientVerifier,
+    version::TLS13,
+};
+use serde::{Serialize, de::DeserializeOwned};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::TcpStream,
+};
+use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
+
+use crate::http::Cause;
+
+/// The name in the certificate, and the label of the key derivation.
+const NAME: &str = "replicas.kontiki.io";
+/// The PKCS #8 encoding of an Ed25519 key, up to its seed (RFC 8410, section 7).
+const PKCS8_PREFIX: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
+/// The largest message holds the cluster's keys, which take a few kilobytes.
+const MESSAGE_BYTES_MAX: u32 = 1 << 20;
+
+pub(super) struct Credentials {
+    connector: TlsConnector,
+    acceptor: TlsAcceptor,
+}
+
+pub(super) struct Channel(Box<TlsStream<TcpStream>>);
+
+impl Credentials {
+    pub(super) fn derive(secret: &str) -> Result<Self, Cause> {
+        let seed = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes()), NAME.as_bytes());
+        let key = PrivateKeyDer::Pkcs8([PKCS8_PREFIX, seed.as_ref()].concat().into());
+        let mut params = rcgen::CertificateParams::new([NAME.to_owned()])?;
+        // Explicit, because replicas built with different versions of rcgen must agree on the issuer.
+        params.distinguished_name = rcgen::DistinguishedName::new();
+        params.distinguished_name.push(rcgen::DnType::CommonName, NAME);
+        let certificate = params.self_signed(&rcgen::KeyPair::try_from(&key)?)?.der().clone();
+        let mut roots = RootCertStore::empty();
+        roots.add(certificate.clone())?;
+        let (roots, provider) = (Arc::new(roots), Arc::new(rustls::crypto::aws_lc_rs::default_provider()));
+        let verifier =
+            WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone()).build()?;
+        let server = ServerConfig::builder_with_provider(provider.clone())
+            .with_protocol_versions(&[&TLS13])?
+            .with_client_cert_verifier(verifier)
+            .with_single_cert(vec![certificate.clone()], key.clone_key())?;
+        let client = ClientConfig::builder_with_provider(provider)
+            .with_protocol_versions(&[&TLS13])?
+            .with_root_certificates(roots)
+            .with_client_auth_cert(vec![certificate], key)?;
+        Ok(Self { connector: Arc::new(client).into(), acceptor: Arc::new(server).into() })
+    }
+
+    pub(super) async fn connect(&self, peer_url: &str) -> io::Result<Channel> {
+        let tcp = TcpStream::connect(peer_url.trim_start_matches("https://")).await?;
+        let name = ServerName::try_from(NAME).map_err(io::Error::other)?;
+        Ok(Channel(Box::new(Box::pin(self.connector.connect(name, tcp)).await?.into())))
+    }
+
+    pub(super) async fn accept(&self, tcp: TcpStream) -> io::Result<Channel> {
+        Ok(Channel(Box::new(Box::pin(self.acceptor.accept(tcp)).await?.into())))
+    }
+}
+
+impl Channel {
+    pub(super) async fn send<T: Serialize + Sync>(&mut self, message: &T) -> io::Result<()> {
+        let json = serde_json::to_vec(message)?;
+        let length = u32::try_from(json.len()).map_err(io::Error::other)?;
+        self.0.write_all(&[length.to_be_bytes().as_slice(), json.as_slice()].concat()).await?;
+        self.0.flush().await
+    }
+
+    pub(super) async fn receive<T: DeserializeOwned>(&mut self) -> io::Result<T> {
+        let length = self.0.read_u32().await?;
+        if length > MESSAGE_BYTES_MAX {
+            return Err(io::Error::other("the message is too large"));
+        }
+        let mut json = vec![0; length as usize];
+        self.0.read_exact(&mut json).await?;
+        Ok(serde_json::from_slice(&json)?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http_client::tls::Trust;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn both_sides_must_know_the_secret() {
+        let derive = |secret| Credentials::derive(secret).unwrap();
+        let trusts_anyone = Arc::new(Trust::custom(|_| Ok(())).anonymous());
+        let anonymous = Credentials { connector: trusts_anyone.into(), ..derive("b") };
+        let (server, listener) = (derive("a"), tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap());
+        let url = format!("https://{}", listener.local_addr().unwrap());
+        for (client, expected) in
+            [(derive("a"), (true, true)), (derive("b"), (false, false)), (anonymous, (true, false))]
+        {
+            let accepting = async { server.accept(listener.accept().await.unwrap().0).await };
+            let (connected, accepted) = tokio::join!(client.connect(&url), accepting);
+            assert_eq!((connected.is_ok(), accepted.is_ok()), expected);
+        }
+    }
+}

@@ -1,0 +1,233 @@
+//! The exchange between a replica without data and its callers: the leader, or the first replica of a new cluster.
+
+use std::{io, net::SocketAddr, time::Duration};
+
+use futures::{StreamExt as _, future::join_all, stream::FuturesUnordered};
+use serde::{Deserialize, Serialize};
+use tokio::{
+    net::{TcpListener, TcpStream},
+    time::{sleep, timeout},
+};
+use tracing::{debug, info, warn};
+
+use super::{
+    Replicas,
+    channel::{Channel, Credentials},
+};
+use crate::{
+    Peer, ServerOptions, files,
+    http::Cause,
+    join::{
+        Error,
+        membership::{Admitted, Members},
+        read,
+    },
+    lineage,
+};
+
+/// The pause between two rounds of probes.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Covers a DNS lookup and a TLS handshake.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Covers two membership changes on slow disks.
+const ADMISSION_TIMEOUT: Duration = Duration::from_secs(30);
+/// Connections that a waiting replica serves at once. Further ones stay in the listen queue.
+const CONNECTIONS_MAX: usize = 64;
+
+pub(super) struct Formation {
+    replicas: Replicas,
+    credentials: Credentials,
+}
+
+/// The first message of a replica without data. The leader responds with [`Admitted`].
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Status {
+    name: String,
+    peers: Vec<Peer>,
+    /// The data directory was never used, and the configuration allows a new cluster.
+    allows_creation: bool,
+}
+
+/// Why a peer prevents the creation of a cluster.
+#[derive(Debug, thiserror::Error)]
+enum Obstacle {
+    #[error("is unreachable: {0}")]
+    Unreachable(io::Error),
+    #[error("is a member of a cluster, or has a different secret")]
+    Handshake,
+    #[error("has a different name or list of peers")]
+    Configuration,
+    #[error("expects an existing cluster")]
+    ExpectsCluster,
+}
+
+impl Status {
+    fn check_creation(&self, peers: &[Peer]) -> Result<(), Obstacle> {
+        if self.peers != peers {
+            return Err(Obstacle::Configuration);
+        }
+        self.allows_creation.then_some(()).ok_or(Obstacle::ExpectsCluster)
+    }
+}
+
+impl Formation {
+    pub(super) fn new(replicas: &Replicas) -> Result<Self, Error> {
+        let credentials = Credentials::derive(&replicas.secret).map_err(crate::http::Error::Tls)?;
+        Ok(Self { replicas: replicas.clone(), credentials })
+    }
+
+    /// Returns once the data directory holds the cluster's keys, or the permission to create the cluster.
+    pub(super) async fn wait(&self, options: &ServerOptions, address: SocketAddr) -> Result<(), Error> {
+        let listener = TcpListener::bind(address).await.map_err(|why| Error::Listen(address, why))?;
+        let is_unused = lineage::is_unused(&options.data_dir, Some(options.pki_dir.as_path()));
+        let status = Status {
+            name: options.name.clone(),
+            peers: self.replicas.peers.clone(),
+            allows_creation: self.replicas.allows_creation && is_unused,
+        };
+        let may_create = status.allows_creation && status.peers[0].name == status.name;
+        info!(%address, "this replica has no data; waiting for the leader to admit it");
+        tokio::select! {
+            admitted = self.serve(&listener, &status) => install(&admitted, options),
+            () = self.wait_for_unanimity(), if may_create => {
+                info!("no replica has data; creating the cluster");
+                lineage::create(&options.data_dir).map_err(Error::from)
+            }
+        }
+    }
+
+    /// Never returns.
+    pub(super) async fn admit_all(&self, members: &Members) {
+        loop {
+            for peer in &self.replicas.peers {
+                if let Err(why) = self.admit(peer, members).await {
+                    warn!(replica = peer.name, error = %why, "cannot admit a replica yet");
+                }
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn admit(&self, peer: &Peer, members: &Members) -> Result<(), Cause> {
+        // Read before the probe, so that a delayed call cannot remove a member that a later leader has admitted.
+        let raft = members.member.raft().status();
+        let previous =
+            raft.members.iter().find(|(_, (member, _))| member.peer_url == peer.url).map(|(id, _)| *id);
+        let is_up =
+            peer.name == members.options.name || previous.is_some_and(|id| raft.answering.contains(&id));
+        if raft.leader != Some(raft.id) || is_up {
+            return Ok(());
+        }
+        let mut channel = match self.probe(peer).await {
+            Ok((channel, _)) => channel,
+            Err(obstacle) => {
+                debug!("replica {} {obstacle}", peer.name);
+                return Ok(());
+            }
+        };
+        let admitted = timeout(ADMISSION_TIMEOUT, members.replace(previous.map(|id| id.0), peer)).await??;
+        timeout(PROBE_TIMEOUT, channel.send(&admitted)).await??;
+        Ok(())
+    }
+
+    async fn serve(&self, listener: &TcpListener, status: &Status) -> Admitted {
+        let mut connections = FuturesUnordered::new();
+        loop {
+            tokio::select! {
+                // An admission comes first: reporting the status once more would replace the member again.
+                biased;
+                Some(result) = connections.next() => match result {
+                    Ok(admitted) => return admitted,
+                    Err(why) => log_closed(&why),
+                },
+                accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => match accepted {
+                    Ok((tcp, _)) => connections.push(self.respond(tcp, status)),
+                    Err(_) => sleep(POLL_INTERVAL).await,
+                },
+            }
+        }
+    }
+
+    async fn respond(&self, tcp: TcpStream, status: &Status) -> io::Result<Admitted> {
+        let mut channel = timeout(PROBE_TIMEOUT, self.credentials.accept(tcp)).await??;
+        timeout(PROBE_TIMEOUT, channel.send(status)).await??;
+        timeout(ADMISSION_TIMEOUT, channel.receive()).await?
+    }
+
+    /// Waits until all other replicas allow a new cluster in the same round.
+    async fn wait_for_unanimity(&self) {
+        let mut logged = Vec::new();
+        loop {
+            let mut probes = Vec::new();
+            for peer in &self.replicas.peers[1..] {
+                probes.push(self.objection(peer));
+            }
+            let objections: Vec<String> = join_all(probes).await.into_iter().flatten().collect();
+            if objections.is_empty() {
+                return;
+            }
+            if objections != logged {
+                info!("not creating a cluster: {}", objections.join("; "));
+                logged = objections;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn objection(&self, peer: &Peer) -> Option<String> {
+        let checked =
+            self.probe(peer).await.and_then(|(_, status)| status.check_creation(&self.replicas.peers));
+        checked.err().map(|obstacle| format!("{} {obstacle}", peer.name))
+    }
+
+    async fn probe(&self, peer: &Peer) -> Result<(Channel, Status), Obstacle> {
+        let exchange = async {
+            let mut channel = self.credentials.connect(&peer.url).await?;
+            let status: Status = channel.receive().await?;
+            Ok::<_, io::Error>((channel, status))
+        };
+        match timeout(PROBE_TIMEOUT, exchange).await.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+            Ok((channel, status)) if status.name == peer.name => Ok((channel, status)),
+            Ok(_) => Err(Obstacle::Configuration),
+            Err(why) if why.kind() == io::ErrorKind::InvalidData => Err(Obstacle::Handshake),
+            Err(why) => Err(Obstacle::Unreachable(why)),
+        }
+    }
+}
+
+/// This is routine: the first replica only reads the status, and Raft keeps dialing the previous member.
+fn log_closed(why: &io::Error) {
+    debug!(error = %why, "a connection closed without an admission");
+}
+
+/// If the process dies before its store exists, the replica is admitted again.
+fn install(admitted: &Admitted, options: &ServerOptions) -> Result<(), Error> {
+    // Rotations never change the backup key, so it identifies the cluster.
+    let own_key = read(&options.pki_dir.join("backup.key"))?;
+    if own_key.is_some_and(|key| admitted.keys.get("backup.key") != Some(&key)) {
+        return Err(Error::ForeignKeys(options.pki_dir.clone()));
+    }
+    admitted.install_keys(options)?;
+    // A partial loss may have left the ID of the previous member.
+    files::remove(&options.data_dir.join("store/member.json"))?;
+    info!(server = options.name, "joined the cluster");
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn creation_needs_consent_and_the_same_first_peer() {
+        let peers = |names: [&str; 2]| names.map(|name| Peer { name: name.into(), url: name.into() });
+        let check = |names, allows_creation| {
+            Status { name: "b".into(), peers: peers(names).into(), allows_creation }
+                .check_creation(&peers(["a", "b"]))
+        };
+        check(["a", "b"], true).unwrap();
+        assert!(matches!(check(["a", "b"], false), Err(Obstacle::ExpectsCluster)));
+        assert!(matches!(check(["b", "a"], true), Err(Obstacle::Configuration)));
+    }
+}

@@ -1,0 +1,183 @@
+//! Forms a cluster from replicas that share a list of peers and a secret.
+//!
+//! A replica with data starts like any other server. A replica without data listens on its peer port, which its store does not use yet,
+//! and reports its status to callers that know the secret. It waits for one of two events:
+//!
+//! - The leader, which polls the listed peers that do not answer Raft, finds it. The leader removes the previous member at that URL, adds
+//!   a new one, and sends the cluster's keys.
+//! - It is first in the list, and *every* replica reports an unused data directory and the same list. It then creates the cluster.
+//!
+//! A replica that has data, or is down, never sends that report, so one surviving disk rules out a second cluster (invariant D2).
+//! Only the process that listens at a member's URL can replace that member.
+
+mod channel;
+mod formation;
+
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+};
+
+use async_recursion::async_recursion as boxed;
+
+use self::formation::Formation;
+use super::{Error, SERVER_PORT, membership::Members};
+use crate::{
+    Peer, ServerOptions,
+    lineage::{self, Start},
+    options::peer_host,
+};
+
+/// The handshake lets any caller test guesses offline, so a password is not enough.
+const SECRET_BYTES_MIN: usize = 32;
+
+/// The configuration that all replicas of a service share.
+///
+/// ```
+/// use kontiki::{ControlPlane, Peer, Replicas};
+///
+/// # let secret = "";
+/// let peers = (0..3).map(|n| Peer { name: format!("app-{n}"), url: format!("https://app-{n}.app:2380") });
+/// let builder = ControlPlane::builder().data_dir("/data").replicas(Replicas::new(peers, secret));
+/// ```
+#[derive(Clone)]
+pub struct Replicas {
+    peers: Vec<Peer>,
+    secret: String,
+    allows_creation: bool,
+}
+
+/// Why [`Replicas`] cannot be used.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum InvalidReplicas {
+    /// A single replica could not tell a lost disk from its first start.
+    #[error("at least two peers are required; use `create_cluster` for a single server")]
+    TooFewPeers,
+    /// The secret could be guessed.
+    #[error("the shared secret must have at least 32 characters; generate one with `openssl rand -hex 32`")]
+    ShortSecret,
+    /// The peer with this name is malformed or repeated.
+    #[error("peer {0:?} needs a unique lower-case DNS name and a unique URL of the form https://HOST:PORT")]
+    Peer(String),
+    /// No peer has this server's name.
+    #[error("this server's name {0:?} is not in the list of peers")]
+    NotListed(String),
+    /// The host in this server's own peer URL has no address in the family of the service CIDR.
+    #[error("cannot resolve this server's host name {0}; correct its peer URL or set `advertise`")]
+    Unresolved(String),
+}
+
+impl Replicas {
+    /// `peers` lists all replicas, in the same order on each. `secret` is a random string of at least 32 characters, and is as sensitive
+    /// as the cluster's keys. Surrounding whitespace is ignored.
+    pub fn new(peers: impl IntoIterator<Item = Peer>, secret: impl AsRef<str>) -> Self {
+        Self {
+            peers: peers.into_iter().collect(),
+            secret: secret.as_ref().trim().to_owned(),
+            allows_creation: true,
+        }
+    }
+
+    /// Sets whether a cluster is created when no replica has data, which is the default. Turn this off once the cluster exists, so that
+    /// replicas that have lost all their disks wait instead of starting empty.
+    #[must_use]
+    pub fn allow_creation(self, allows_creation: bool) -> Self {
+        Self { allows_creation, ..self }
+    }
+
+    /// Validates the configuration, and returns the peer with this name. An empty name stands for the host name.
+    pub fn peer(&self, name: &str) -> Result<&Peer, InvalidReplicas> {
+        if self.peers.len() < 2 {
+            return Err(InvalidReplicas::TooFewPeers);
+        }
+        if self.secret.len() < SECRET_BYTES_MIN {
+            return Err(InvalidReplicas::ShortSecret);
+        }
+        let mut seen = BTreeSet::new();
+        for Peer { name, url } in &self.peers {
+            let is_valid = api::names::is_dns_subdomain(name) && peer_host(url).is_some();
+            if !(is_valid && seen.insert(name) && seen.insert(url)) {
+                return Err(InvalidReplicas::Peer(name.clone()));
+            }
+        }
+        let name = if name.is_empty() { super::hostname() } else { name.to_owned() };
+        let found = self.peers.iter().find(|peer| peer.name == name);
+        found.ok_or(InvalidReplicas::NotListed(name))
+    }
+
+    /// Completes the options of a starting replica. Without data, it waits until it is admitted or may create the cluster; the caller
+    /// bounds that wait. Cancel-safe.
+    #[boxed]
+    pub async fn prepare(&self, options: ServerOptions) -> Result<ServerOptions, Error> {
+        let own = self.peer(&options.name)?;
+        let mut options = ServerOptions { name: own.name.clone(), peers: self.peers.clone(), ..options };
+        let listen_peer = default_addresses(&mut options, own).await?;
+        let has_log = options.data_dir.join("store/raft").exists();
+        if !has_log && matches!(lineage::decide(&options.data_dir, true)?, Start::Join(_)) {
+            Formation::new(self)?.wait(&options, listen_peer).await?;
+        }
+        if lineage::decide(&options.data_dir, true)? == Start::Found {
+            options.peers = vec![own.clone()];
+        }
+        Ok(options)
+    }
+
+    /// Admits waiting replicas whenever this server is the leader. Runs until it is dropped.
+    #[boxed]
+    pub async fn admit(self, members: Members) -> Result<(), Error> {
+        Formation::new(&self)?.admit_all(&members).await;
+        Ok(())
+    }
+
+    /// Waits until most replicas vote. A new cluster must not serve earlier, because losing its only disk would create it again.
+    #[boxed]
+    pub async fn majority(self, member: store::Handle) {
+        let voters = || member.raft().status().members.values().filter(|(_, votes)| *votes).count();
+        while voters() <= self.peers.len() / 2 {
+            tokio::time::sleep(formation::POLL_INTERVAL).await;
+        }
+    }
+}
+
+/// Derives the addresses that are not set from the replica's peer URL, and returns that of the peer listener.
+async fn default_addresses(options: &mut ServerOptions, own: &Peer) -> Result<SocketAddr, InvalidReplicas> {
+    let (host, port) = peer_host(&own.url).ok_or_else(|| InvalidReplicas::Peer(own.name.clone()))?;
+    let is_ipv4 = options.service_cidr.primary().addr().is_ipv4();
+    if options.advertise.is_loopback() {
+        let resolved = tokio::net::lookup_host((host.to_owned(), port)).await;
+        let address = resolved.into_iter().flatten().find(|address| address.is_ipv4() == is_ipv4);
+        options.advertise = address.ok_or_else(|| InvalidReplicas::Unresolved(host.to_owned()))?.ip();
+    }
+    let ip: IpAddr = match options.advertise {
+        loopback if loopback.is_loopback() => loopback,
+        IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+        IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+    };
+    if options.listen == SocketAddr::from((Ipv4Addr::LOCALHOST, 0)) {
+        // Replicas on loopback share a machine, so they cannot all use the same port.
+        options.listen = SocketAddr::new(ip, if ip.is_loopback() { 0 } else { SERVER_PORT });
+    }
+    Ok(*options.listen_peer.get_or_insert(SocketAddr::new(ip, port)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn configuration_mistakes_are_named() {
+        let peer = |name: &str, url: &str| Peer { name: name.into(), url: url.into() };
+        let (a, secret) = (peer("a", "https://a:1"), "s".repeat(SECRET_BYTES_MIN));
+        let check = |url: &str, secret: &str, name: &str| {
+            Replicas::new([a.clone(), peer("b", url)], secret).peer(name).err()
+        };
+        assert_eq!(check("https://[::1]:1", &secret, "a"), None);
+        assert_eq!(check("https://b:1", &secret[1..], "a"), Some(InvalidReplicas::ShortSecret));
+        assert_eq!(check("https://b:1", &secret, "c"), Some(InvalidReplicas::NotListed("c".into())));
+        for url in ["https://a:1", "https://b", "http://b:1", "https://b:1/"] {
+            assert_eq!(check(url, &secret, "a"), Some(InvalidReplicas::Peer("b".into())), "{url}");
+        }
+        assert_eq!(Replicas::new([a], secret).peer("a"), Err(InvalidReplicas::TooFewPeers));
+    }
+}
