@@ -1,77 +1,167 @@
-//! A service of three members that survives its leader: an elected plugin counts, and another member goes on where it stopped.
+//! A service of three processes that manages Tenants. The replicas share their configuration, as in a StatefulSet.
 //!
-//! Run it with `cargo run --release -p kontiki --example replicated_service`.
+//! ```text
+//! cargo build --release -p kontiki --example replicated_service
+//! export SECRET=$(openssl rand -hex 32) PEERS=a=https://localhost:2381,b=https://localhost:2382,c=https://localhost:2383
+//! for name in a b c; do NAME=$name DATA_DIR=data/$name target/release/examples/replicated_service serve & done
+//! kubectl --kubeconfig data/a/kubeconfig get tenants
+//! ```
+//!
+//! `RELEASE` selects one of three releases of the service, so that one binary can demonstrate upgrades.
 
-use std::time::Duration;
+use std::{env, path::Path, sync::Arc};
 
+use anyhow::{Context as _, bail};
 use kontiki::{
-    Context, ControlPlane, Plugin, PluginError, Rights, async_trait, k8s_openapi::api::core::v1::ConfigMap,
+    Builder, CancellationToken, ClusterAdmin, Context, ControlPlane, Crd, Peer, Plugin, PluginError,
+    Replicas, Rights, async_trait,
+    client::{self, driver::After},
+    operations::{backup, files::write_private},
+    serde_json::{Value, json},
 };
-use tokio::{sync::mpsc, time::timeout};
+use kube::{CustomResource, CustomResourceExt as _};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use tokio::signal::unix::{SignalKind, signal};
 
-// ANCHOR: plugin
-/// Counts in a ConfigMap, and reports each number that it has stored together with the name of its server.
-struct Counter(mpsc::Sender<(String, u64)>);
+const USAGE: &str =
+    "usage: replicated_service serve | members | remove NAME | leave | backup | backup-key | restore SOURCE";
+
+#[derive(CustomResource, Clone, Debug, Deserialize, Serialize, JsonSchema)]
+#[kube(group = "example.com", version = "v1", kind = "Tenant", status = "TenantStatus", namespaced)]
+struct TenantSpec {
+    size: i32,
+}
+
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize, JsonSchema)]
+struct TenantStatus {
+    /// The provisioned size.
+    size: i32,
+    /// The replica that runs the controller.
+    replica: String,
+}
+
+/// Runs on one replica at a time.
+struct Provisioner;
 
 #[async_trait]
-impl Plugin for Counter {
+impl Plugin for Provisioner {
     fn name(&self) -> &str {
-        "counter"
+        "provisioner"
     }
 
     fn rights(&self) -> Rights {
-        Rights::new().in_namespace("default", Rights::new().read::<ConfigMap>().write::<ConfigMap>())
+        Rights::new().read::<Tenant>().status::<Tenant>()
     }
 
-    /// Runs on one server at a time. After an error it is called again.
     async fn run(&self, context: Context) -> Result<(), PluginError> {
-        let mut map = match context.client.find::<ConfigMap>("default", "counter").await? {
-            Some(map) => map,
-            None => {
-                let mut map = ConfigMap::default();
-                map.metadata.namespace = Some("default".into());
-                map.metadata.name = Some("counter".into());
-                context.client.create(&map).await?
-            }
-        };
-        while !context.shutdown.is_cancelled() {
-            let data = map.data.get_or_insert_default();
-            let count = data.get("count").map_or(Ok(0), |count| count.parse::<u64>())? + 1;
-            data.insert("count".into(), count.to_string());
-            // The write is fenced: it is refused once another server leads.
-            map = context.client.update(&map).await?;
-            self.0.send((context.instance().to_owned(), count)).await?;
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
+        context.controller("provisioner").reconciles(&context.informers.get::<Tenant>()).run_fn(reconcile);
         Ok(())
     }
 }
-// ANCHOR_END: plugin
+
+async fn reconcile(tenant: Arc<Tenant>, context: Context) -> Result<After, client::Error> {
+    let status = Some(TenantStatus { size: tenant.spec.size, replica: context.instance().to_owned() });
+    if tenant.status != status {
+        // A status update ignores the spec, so it cannot erase the fields of a later release.
+        context.client.update_status(&Tenant { status, ..Tenant::clone(&tenant) }).await?;
+    }
+    Ok(After::Change)
+}
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    let (sender, mut counts) = mpsc::channel(16);
-    let mut next = async || {
-        let received = timeout(Duration::from_secs(60), counts.recv()).await?;
-        received.ok_or_else(|| anyhow::anyhow!("all servers have ended"))
-    };
-
-    // ANCHOR: start
-    let builder = ControlPlane::builder().in_memory().generic().plugin(Counter(sender));
-    let mut servers = builder.start_cluster(3).await?;
-    // ANCHOR_END: start
-
-    let (leader, mut last) = next().await?;
-    println!("{leader} counted to {last}, and is killed");
-    // To drop a server is to kill it.
-    servers.retain(|server| server.name() != leader);
-    loop {
-        let (server, count) = next().await?;
-        anyhow::ensure!(count > last, "{server} counted {count} after {last}");
-        if server != leader {
-            println!("{server} went on with {count}");
-            return Ok(());
+    tracing_subscriber::fmt().with_writer(std::io::stderr).init();
+    let arguments: Vec<String> = env::args().skip(1).collect();
+    let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
+    let data_dir = setting("DATA_DIR")?;
+    // ANCHOR: admin
+    let admin = ClusterAdmin::new(&data_dir, None);
+    match arguments[..] {
+        ["serve"] => serve(&data_dir).await?,
+        ["members"] => println!("{:#}", json!(admin.members().await?.servers)),
+        ["remove", name] => admin.remove_member(name).await?,
+        ["leave"] => println!("{} has left the cluster", admin.leave().await?),
+        ["backup"] => println!("{}", admin.backup().await?.location),
+        ["backup-key"] => println!("{}", admin.backup_key()?),
+        ["restore", source] => {
+            let key: backup::Key = setting("BACKUP_KEY")?.parse()?;
+            builder(&data_dir)?.restore(source, &key, false).await?;
         }
-        last = count;
+        _ => bail!(USAGE),
     }
+    // ANCHOR_END: admin
+    Ok(())
+}
+
+// ANCHOR: start
+async fn serve(data_dir: &str) -> anyhow::Result<()> {
+    let server = builder(data_dir)?.start().await?;
+    let (mut terminate, shutdown) = (signal(SignalKind::terminate())?, CancellationToken::new());
+    write_private(&Path::new(data_dir).join("kubeconfig"), server.kubeconfig()?.as_bytes())?;
+    let running = server.run(shutdown.clone());
+    tokio::spawn(async move {
+        terminate.recv().await;
+        shutdown.cancel();
+    });
+    Ok(running.await?)
+}
+
+fn builder(data_dir: &str) -> anyhow::Result<Builder> {
+    let mut peers = Vec::new();
+    for peer in setting("PEERS")?.split(',') {
+        let (name, url) = peer.split_once('=').context("PEERS is a list of NAME=URL")?;
+        peers.push(Peer { name: name.into(), url: url.into() });
+    }
+    let mut backups = backup::Options::default();
+    backups.location = env::var("BACKUP_LOCATION").unwrap_or_default();
+    let release = env::var("RELEASE").map_or(Ok(1), |release| release.parse())?;
+    Ok(ControlPlane::builder()
+        .generic()
+        .name(setting("NAME")?)
+        .data_dir(data_dir)
+        .replicas(Replicas::new(peers, setting("SECRET")?))
+        .backups(backups)
+        .crd(definition(release))
+        .plugin(Provisioner))
+}
+// ANCHOR_END: start
+
+/// Release 2 adds the field `tier`. Release 3 adds the storage version `v2`, which renames `size` to `seats`.
+fn definition(release: u8) -> Crd {
+    let mut crd = json!(Tenant::crd());
+    let versions = &mut crd["spec"]["versions"];
+    if release >= 2 {
+        spec_schema(&mut versions[0])["properties"]["tier"] = json!({"type": "string"});
+    }
+    if release < 3 {
+        return Crd::new(crd);
+    }
+    let (mut v1, mut v2) = (versions[0].clone(), versions[0].clone());
+    v1["storage"] = json!(false);
+    v2["name"] = json!("v2");
+    spec_schema(&mut v2)["required"] = json!(["seats"]);
+    rename_size(&mut spec_schema(&mut v2)["properties"], "v2");
+    *versions = json!([v1, v2]);
+    Crd::new(crd).conversion(|tenant, _from, to| {
+        if let Some(spec) = tenant.get_mut("spec") {
+            rename_size(spec, to);
+        }
+        Ok(())
+    })
+}
+
+fn spec_schema(version: &mut Value) -> &mut Value {
+    &mut version["schema"]["openAPIV3Schema"]["properties"]["spec"]
+}
+
+fn rename_size(fields: &mut Value, version: &str) {
+    let (old, new) = if version == "v2" { ("size", "seats") } else { ("seats", "size") };
+    if let Some(value) = fields.as_object_mut().and_then(|fields| fields.remove(old)) {
+        fields[new] = value;
+    }
+}
+
+fn setting(name: &str) -> anyhow::Result<String> {
+    env::var(name).with_context(|| format!("{name} is not set"))
 }

@@ -46,11 +46,6 @@ fn a_scheduler_plugin_places_pods() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_replicated_service_survives_its_leader() -> anyhow::Result<()> {
-    check("replicated_service", "went on with")
-}
-
-#[test]
 fn a_plugin_in_python_works_over_grpc() -> anyhow::Result<()> {
     // Debian's packages are for this Python; another may come first in PATH.
     let python = || Command::new("/usr/bin/python3");

@@ -13,6 +13,8 @@ mod api;
 #[cfg(test)]
 mod console;
 #[cfg(test)]
+mod embedded_cluster;
+#[cfg(test)]
 mod examples;
 #[cfg(test)]
 mod failover;
