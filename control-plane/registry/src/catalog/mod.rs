@@ -41,8 +41,8 @@ pub struct StorageLocation {
     pub prefix: String,
     /// Fields by which objects can be selected, in any version.
     pub selectable: Arc<[Selectable]>,
-    /// What a custom resource declares today of its stored version, for objects that were written before.
-    pub declared: Option<Schema>,
+    /// The current schemas of a custom resource by API version, including versions that are not served. Empty for built-in resources.
+    pub declared: HashMap<String, Schema>,
     /// The revision of that declaration; 0 for built-in resources. What is cached under an older one is read again.
     pub declared_at: i64,
 }
@@ -50,7 +50,7 @@ pub struct StorageLocation {
 impl StorageLocation {
     /// The place of a built-in resource.
     pub fn new(kind: GroupVersionKind, prefix: String, selectable: Arc<[Selectable]>) -> Self {
-        Self { kind, prefix, selectable, declared: None, declared_at: 0 }
+        Self { kind, prefix, selectable, declared: HashMap::new(), declared_at: 0 }
     }
 
     /// Whether the objects here hold secret data.

@@ -37,11 +37,11 @@ pub(super) fn rows(definition: &Value, at: i64, converter: Converter) -> Vec<Arc
         });
         let table = Arc::new(table.ok()?);
         let ty = table.kind(&kind)?;
-        Some(Schema::own(table, ty))
+        Some((kind.api_version(), Schema::own(table, ty)))
     };
-    let Some(declared) = versions().find(|version| text(version, "/name") == stored) else {
+    if !versions().any(|version| text(version, "/name") == stored) {
         return Vec::new();
-    };
+    }
     let mut selectable: Vec<Selectable> = Vec::new();
     for field in versions().flat_map(|version| items(version.get("selectableFields"))) {
         let field = self::field(text(field, "/jsonPath"));
@@ -53,7 +53,7 @@ pub(super) fn rows(definition: &Value, at: i64, converter: Converter) -> Vec<Arc
         kind: kind(stored),
         prefix: prefix(group, plural),
         selectable: selectable.into(),
-        declared: schema(declared),
+        declared: versions().filter_map(schema).collect(),
         declared_at: at,
     };
     let conversion = match definition.pointer("/spec/conversion") {
@@ -70,14 +70,11 @@ pub(super) fn rows(definition: &Value, at: i64, converter: Converter) -> Vec<Arc
         items(names.get(field)).filter_map(|name| name.as_str().map(str::to_owned)).collect()
     };
     let served = versions().filter(is_served).filter_map(|version| {
-        let schema = match (&location.declared, text(version, "/name") == stored) {
-            (Some(declared), true) => declared.clone(),
-            _ => schema(version)?,
-        };
+        let own = kind(text(version, "/name"));
+        let schema = location.declared.get(&own.api_version())?.clone();
         let declared = &version["schema"]["openAPIV3Schema"];
         let validator = Validator::new(declared).ok()?;
         let rules = Rules::of_stored(declared);
-        let own = kind(text(version, "/name"));
         let scale = scale(&version["subresources"]["scale"]);
         let terminating = api::meta::is_terminating(definition);
         let own_fields =

@@ -288,11 +288,15 @@ impl Cache {
         }
     }
 
-    /// What is declared of a custom resource today holds for objects that were written before, too: defaults are given
-    /// when an object is read, once for all readers.
+    /// Applies the current defaults of a custom resource, once for all readers. They are those of the version in which the object is
+    /// stored, because a field may mean something else in another version.
     fn complete(&self, object: Arc<Encoded>) -> Result<Arc<Encoded>, codec::Error> {
-        let Some(schema) = &self.location.declared else { return Ok(object) };
+        if self.location.declared.is_empty() {
+            return Ok(object);
+        }
         let stored: Value = serde_json::from_slice(&object.json.bytes())?;
+        let version = stored["apiVersion"].as_str().unwrap_or_default();
+        let Some(schema) = self.location.declared.get(version) else { return Ok(object) };
         let mut tree = stored.clone();
         schema::apply_defaults(schema.table(), schema.ty, &mut tree);
         if tree == stored {

@@ -332,3 +332,25 @@ async fn a_write_waits_until_a_changed_definition_is_compiled() {
         assert_eq!(created["spec"][&field], "new");
     }
 }
+
+#[tokio::test]
+async fn a_stored_object_gets_the_defaults_of_its_own_version() {
+    let world = world().await;
+    let mut versions = world.define().await["spec"]["versions"].take();
+    world.create_at(&boats("v1", ""), boat("a", json!({"sail": "gaff"}))).await.unwrap();
+    for (at, default, is_current) in [(0_usize, 1, false), (1, 1000, true)] {
+        let version = &mut versions[at];
+        version["schema"]["openAPIV3Schema"]["properties"]["spec"]["properties"]["replicas"]["default"] =
+            json!(default);
+        version["storage"] = json!(is_current);
+        version["served"] = json!(is_current);
+    }
+    world.merge(&definitions("boats.example.com"), json!({"spec": {"versions": versions}})).await.unwrap();
+    let target = boats("v1beta1", "a");
+    until("a default", async || {
+        world.read(&target).await.is_ok_and(|read| read["spec"]["replicas"].is_number())
+    })
+    .await;
+    let rewritten = world.merge(&target, json!({"spec": {"crew": 7}})).await.unwrap();
+    assert_eq!(rewritten["spec"]["replicas"], 1);
+}
