@@ -45,12 +45,14 @@ pub struct StorageLocation {
     pub declared: HashMap<String, Schema>,
     /// The revision of that declaration; 0 for built-in resources. What is cached under an older one is read again.
     pub declared_at: i64,
+    /// The UID and generation of the CustomResourceDefinition at that revision.
+    pub definition: Option<(String, i64)>,
 }
 
 impl StorageLocation {
     /// The place of a built-in resource.
     pub fn new(kind: GroupVersionKind, prefix: String, selectable: Arc<[Selectable]>) -> Self {
-        Self { kind, prefix, selectable, declared: HashMap::new(), declared_at: 0 }
+        Self { kind, prefix, selectable, declared: HashMap::new(), declared_at: 0, definition: None }
     }
 
     /// Whether the objects here hold secret data.

@@ -55,6 +55,7 @@ pub(super) fn rows(definition: &Value, at: i64, converter: Converter) -> Vec<Arc
         selectable: selectable.into(),
         declared: versions().filter_map(schema).collect(),
         declared_at: at,
+        definition: Some((api::meta::uid(definition).to_owned(), api::meta::generation(definition))),
     };
     let conversion = match definition.pointer("/spec/conversion") {
         Some(of) if of["strategy"] == "Webhook" => Conversion::Webhook(Arc::new(of["webhook"].clone())),

@@ -5,7 +5,8 @@
 
 use std::sync::Arc;
 
-use api::{Status, objects::Scope};
+use api::{Status, meta, objects::Scope};
+use serde_json::Value;
 
 use super::Core;
 use crate::{Resource, limits, storage};
@@ -22,7 +23,7 @@ impl Core {
             // The clients of an embedding service use a new field as soon as one upgraded server has started.
             Box::pin(self.storage.catch_up()).await?;
         }
-        Box::pin(self.definition_compiled(&name)).await?;
+        Box::pin(self.definition_compiled(&name, &row)).await?;
         self.row(scope)
     }
 
@@ -35,7 +36,7 @@ impl Core {
     ) -> Result<(), Status> {
         self.storage.wait_for(revision).await?;
         let name = row.group_resource().to_string();
-        self.definition_compiled(&name).await?;
+        self.definition_compiled(&name, row).await?;
         let declared_at = |row: &Resource| row.location.as_ref().map(|location| location.declared_at);
         let newest = self.row(scope)?;
         if declared_at(&newest) == declared_at(row) {
@@ -45,15 +46,27 @@ impl Core {
     }
 
     /// Waits until the catalog reflects the cached revision of one definition.
-    async fn definition_compiled(&self, name: &str) -> Result<(), Status> {
+    async fn definition_compiled(&self, name: &str, row: &Resource) -> Result<(), Status> {
         let Some(cache) = self.cache_of("apiextensions.k8s.io", "v1", "customresourcedefinitions") else {
             return Ok(());
         };
         cache.wait_filled(limits::CACHE_FILL_MAX).await?;
-        let revision = cache.get("", name).map_or(0, |definition| definition.revision);
+        let Some(definition) = cache.checked(cache.get("", name))? else { return Ok(()) };
+        let (revision, reached) = (definition.revision, *self.followed.borrow());
+        // A change of the status or metadata may be queued behind many other definitions, and does not affect the schema.
+        if reached >= revision || is_compiled_from(row, &definition.tree()?) {
+            return Ok(());
+        }
         let mut followed = self.followed.subscribe();
         let compiled = followed.wait_for(|at| *at >= revision);
         let is_compiled = tokio::time::timeout(limits::DEFINITIONS_WAIT_MAX, compiled).await.is_ok();
         if is_compiled { Ok(()) } else { Err(storage::behind()) }
     }
+}
+
+fn is_compiled_from(row: &Resource, definition: &Value) -> bool {
+    let source = row.location.as_ref().and_then(|location| location.definition.as_ref());
+    source.is_some_and(|(uid, generation)| {
+        uid == meta::uid(definition) && *generation == meta::generation(definition)
+    })
 }

@@ -10,6 +10,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use registry::{
     EventKind, ListOptions, PatchBody, WatchOptions, WriteOptions,
+    admission::{AdmissionPlugin, Request},
     outbound::{CallError, Webhooks},
 };
 use serde_json::{Value, json};
@@ -353,4 +354,39 @@ async fn a_stored_object_gets_the_defaults_of_its_own_version() {
     .await;
     let rewritten = world.merge(&target, json!({"spec": {"crew": 7}})).await.unwrap();
     assert_eq!(rewritten["spec"]["replicas"], 1);
+}
+
+/// Blocks the task that compiles definitions when it writes the status of `rafts.example.com`.
+struct Stall;
+
+#[async_trait]
+impl AdmissionPlugin for Stall {
+    fn name(&self) -> &str {
+        "Stall"
+    }
+
+    fn handles(&self, request: &Request<'_>) -> bool {
+        request.name() == "rafts.example.com" && request.old_object().is_some()
+    }
+
+    async fn validate(&self, _: &Request<'_>, _: &Value) -> Result<(), api::Status> {
+        std::future::pending().await
+    }
+}
+
+#[tokio::test]
+async fn a_write_does_not_wait_for_other_definitions_if_its_schema_is_unchanged() {
+    let mut options = registry::Options::default();
+    options.admission.register(Arc::new(Stall)).unwrap();
+    options.converters.insert("boats.example.com".to_owned(), registry::Converter::default());
+    let world = crate::support::with_options(options).await;
+    world.populate().await;
+    world.define().await;
+    let mut rafts = definition();
+    rafts["metadata"]["name"] = json!("rafts.example.com");
+    rafts["spec"]["names"] = json!({"plural": "rafts", "kind": "Raft"});
+    world.create_at(&definitions(""), rafts).await.unwrap();
+    let label = json!({"metadata": {"labels": {"a": "b"}}});
+    world.merge(&definitions("boats.example.com"), label).await.unwrap();
+    world.create_at(&boats("v1", ""), boat("a", json!({"sail": "gaff"}))).await.unwrap();
 }
