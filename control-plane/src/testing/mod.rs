@@ -28,6 +28,8 @@ mod network;
 mod nodes;
 mod process;
 #[cfg(test)]
+mod plugin_tests;
+#[cfg(test)]
 mod secrecy_tests;
 mod slot;
 #[cfg(test)]
