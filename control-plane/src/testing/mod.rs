@@ -26,9 +26,11 @@ mod limits;
 mod manifests;
 mod network;
 mod nodes;
-mod process;
+#[cfg(test)]
+mod overview_tests;
 #[cfg(test)]
 mod plugin_tests;
+mod process;
 #[cfg(test)]
 mod secrecy_tests;
 mod slot;

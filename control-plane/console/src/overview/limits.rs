@@ -37,3 +37,11 @@ pub(super) const JOB_MEMORY_S: i64 = 24 * 3600;
 pub(super) const FULL_PERCENT: (f64, f64) = (90.0, 97.0);
 /// Log entries that a server may be behind the leader.
 pub(super) const LAG_ENTRIES_MAX: u64 = 5000;
+/// Seconds before a new object is checked for mistakes: the objects that it refers to may be applied after it.
+pub(super) const CONFIGURATION_GRACE_S: i64 = 20;
+/// Most Services without endpoints, per namespace, whose selector is compared with every pod there.
+pub(super) const SELECTORS_PER_NAMESPACE_MAX: usize = 200;
+/// Time between two checks of a cache that is being filled.
+pub(super) const FILL_POLL: Duration = Duration::from_millis(10);
+/// Most such checks in one survey. A cache that takes longer is read by a later survey.
+pub(super) const FILL_POLLS_MAX: u32 = 100;

@@ -5,15 +5,17 @@
 //!   Source -------+--> rules --> survey (shared) --> filter --> answer
 //! ```
 //!
-//! The rules are pure functions of one object and the time. A survey applies them to the whole cluster, only while somebody asks,
+//! The rules are pure functions of objects and the time. A survey applies them to the whole cluster, only while somebody asks,
 //! and all callers share it for a moment. Each problem names the kinds that it was read from, and is shown only to those who may
 //! list these in its namespace. Servers, certificates and backups are shown to those who may list nodes.
 
+mod cache;
 mod limits;
 mod nodes;
 mod object;
 mod pods;
 mod problem;
+mod rules;
 mod servers;
 mod survey;
 mod workloads;
@@ -33,7 +35,7 @@ use tokio::{sync::Mutex, time::Instant};
 
 use self::{
     limits::{AUTHORIZATIONS_MAX, PROBLEMS_PER_NAMESPACE_MAX, PROBLEMS_SHOWN_MAX},
-    problem::{Kind, Problem},
+    problem::{AnyKind, Kind, Problem},
     survey::Survey,
 };
 pub use self::{
@@ -92,7 +94,7 @@ impl Overview {
             return Ok(Arc::clone(survey));
         }
         let (registry, source) = (self.access.registry().clone(), Arc::clone(&self.source));
-        for resource in survey::needed().map(Kind::resource) {
+        for resource in survey::needed().into_iter().map(Kind::resource) {
             // An empty cache would look like a healthy cluster. A list waits until it is filled.
             if registry.catalog().get(&resource).is_some() && registry.cached(&resource).is_none() {
                 let options = ListOptions { limit: 1, ..ListOptions::default() };
@@ -123,8 +125,10 @@ impl Service for Overview {
         }
         let (survey, namespace) = (self.survey().await?, call.query.get("namespace").unwrap_or_default());
         let mut rights = Rights { access: &self.access, caller: &call.caller, answers: HashMap::new() };
-        let (sees_pods, sees_nodes) =
-            (rights.may_list(Kind::POD, namespace).await, rights.may_list(Kind::NODE, "").await);
+        let (sees_pods, sees_nodes) = (
+            rights.may_list(&Kind::POD.any(), namespace).await,
+            rights.may_list(&Kind::NODE.any(), "").await,
+        );
         let is_in_scope = |of: &str| namespace.is_empty() || of.is_empty() || of == namespace;
         let mut visible = Vec::new();
         for problem in &survey.problems {
@@ -138,7 +142,14 @@ impl Service for Overview {
         let is_cut = visible.iter().any(overflows) || rights.answers.len() >= AUTHORIZATIONS_MAX;
         let problems = one_per_object(visible);
         let has_more = is_cut || problems.len() > PROBLEMS_SHOWN_MAX;
-        let problems = shown(problems);
+        let mut problems: Vec<Problem> = shown(problems).into_iter().cloned().collect();
+        for problem in &mut problems {
+            if let Some(event) = problem.event.take()
+                && rights.may_list(&Kind::EVENT.any(), problem.namespace()).await
+            {
+                problem.cause = format!("{} Last warning: {event}", problem.cause);
+            }
+        }
         let pods = survey.pods.iter().filter(|(of, _)| is_in_scope(of));
         let (all, failing) = pods.fold((0, 0), |sum, (_, counts)| (sum.0 + counts.0, sum.1 + counts.1));
         let plane = &survey.control_plane;
@@ -156,25 +167,27 @@ impl Service for Overview {
 struct Rights<'a> {
     access: &'a Access,
     caller: &'a Caller,
-    answers: HashMap<(Kind, String), bool>,
+    answers: HashMap<(AnyKind, String), bool>,
 }
 
 impl Rights<'_> {
     async fn may_see(&mut self, problem: &Problem) -> bool {
         for kind in &problem.sources {
-            if !self.may_list(*kind, problem.namespace()).await {
+            // A RoleBinding grants nothing on cluster-scoped objects.
+            let is_class = [Kind::INGRESS_CLASS.any(), Kind::STORAGE_CLASS.any()].contains(kind);
+            if !self.may_list(kind, if is_class { "" } else { problem.namespace() }).await {
                 return false;
             }
         }
         true
     }
 
-    async fn may_list(&mut self, kind: Kind, namespace: &str) -> bool {
+    async fn may_list(&mut self, kind: &AnyKind, namespace: &str) -> bool {
         self.ask(kind, "").await || self.ask(kind, namespace).await
     }
 
-    async fn ask(&mut self, kind: Kind, namespace: &str) -> bool {
-        let key = (kind, namespace.to_owned());
+    async fn ask(&mut self, kind: &AnyKind, namespace: &str) -> bool {
+        let key = (kind.clone(), namespace.to_owned());
         if let Some(answer) = self.answers.get(&key) {
             return *answer;
         }
@@ -183,8 +196,8 @@ impl Rights<'_> {
         }
         let action = Action {
             verb: "list",
-            group: kind.group,
-            resource: kind.resource,
+            group: &kind.group,
+            resource: &kind.resource,
             namespace,
             ..Action::default()
         };

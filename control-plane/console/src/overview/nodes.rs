@@ -82,7 +82,7 @@ pub(super) fn fullness(object: Reference, space: Gauge) -> Option<Problem> {
     }
     let severity = if percent < FULL_PERCENT.1 { Severity::Warning } else { Severity::Critical };
     let (reason, what) =
-        if object.kind == Kind::NODE { ("DiskFull", "disk") } else { ("VolumeFull", "volume") };
+        if object.kind == Kind::NODE.any() { ("DiskFull", "disk") } else { ("VolumeFull", "volume") };
     let summary = format!("The {what} of {object} is {:.0} % full.", percent.floor());
     let size_mib = space.capacity / f64::from(1 << 20);
     let cause = format!("It has {size_mib:.0} MiB, and runs out of space or inodes.");

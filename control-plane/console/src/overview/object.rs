@@ -2,7 +2,7 @@
 
 use jiff::Timestamp;
 use registry::Encoded;
-use serde::Deserialize;
+use serde::{Deserialize, de::IgnoredAny};
 use serde_json::Value;
 
 use super::problem::{Kind, Reference};
@@ -49,6 +49,16 @@ pub(super) struct Spec {
     pub(super) replicas: u64,
     pub(super) node_name: String,
     pub(super) unschedulable: bool,
+    pub(super) containers: Vec<Container>,
+    pub(super) init_containers: Vec<Container>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct Container {
+    pub(super) name: String,
+    pub(super) liveness_probe: Option<IgnoredAny>,
+    pub(super) startup_probe: Option<IgnoredAny>,
 }
 
 impl Object {

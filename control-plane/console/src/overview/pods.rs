@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::{
     limits::{CRASH_MEMORY_S, SCHEDULING_GRACE_S, START_GRACE_S, USES_MAX},
     object::{Object, age_s, items, text, time},
-    problem::{Kind, Problem, Reference, Severity, shortened},
+    problem::{Kind, Problem, Reference, Severity, Topic, shortened},
 };
 
 /// The ways in which a pod fails. Of those in one workload the first is reported.
@@ -32,6 +32,7 @@ pub(super) struct Fault {
     pub(super) since: Option<Timestamp>,
     pub(super) pod: String,
     pub(super) count: usize,
+    pub(super) topic: Option<Topic>,
 }
 
 /// Whether a pod is worth parsing. Nearly all are not, and this is what makes a survey quick.
@@ -59,11 +60,18 @@ pub(super) fn fault(pod: &Object, now: Timestamp) -> Option<Fault> {
         since,
         pod: pod.metadata.name.clone(),
         count: 1,
+        topic: None,
     };
     let containers =
         || items(&pod.status["initContainerStatuses"]).chain(items(&pod.status["containerStatuses"]));
-    if let Some(worst) = containers().filter_map(|container| of_container(container, now)).min() {
-        return Some(found(worst));
+    let faults = containers().filter_map(|container| {
+        let probe = restarting_probe(pod, text(&container["name"]));
+        Some((of_container(container, probe, now)?, probe))
+    });
+    if let Some((worst, probe)) = faults.min() {
+        let topic = (worst.0 == Symptom::Crashes && probe.is_some())
+            .then(|| Topic { uid: pod.metadata.uid.clone(), reason: "Unhealthy" });
+        return Some(Fault { topic, ..found(worst) });
     }
     if let Some(condition) = pod.condition("PodScheduled", "False") {
         let is_late = age_s(created, now) >= SCHEDULING_GRACE_S && condition["reason"] != "SchedulingGated";
@@ -84,7 +92,18 @@ pub(super) fn fault(pod: &Object, now: Timestamp) -> Option<Fault> {
     unready.map(|condition| found((Symptom::NotReady, text(&condition["message"]).to_owned())))
 }
 
-fn of_container(container: &Value, now: Timestamp) -> Option<(Symptom, String)> {
+/// Names the probes that can restart a container.
+fn restarting_probe(pod: &Object, name: &str) -> Option<&'static str> {
+    let container = pod.spec.containers.iter().chain(&pod.spec.init_containers).find(|it| it.name == name)?;
+    match (container.liveness_probe.is_some(), container.startup_probe.is_some()) {
+        (true, true) => Some("liveness or startup"),
+        (true, false) => Some("liveness"),
+        (false, true) => Some("startup"),
+        (false, false) => None,
+    }
+}
+
+fn of_container(container: &Value, probe: Option<&str>, now: Timestamp) -> Option<(Symptom, String)> {
     let (name, state) = (text(&container["name"]), &container["state"]);
     let message = text(&state["waiting"]["message"]);
     let reason = text(&state["waiting"]["reason"]);
@@ -104,10 +123,17 @@ fn of_container(container: &Value, now: Timestamp) -> Option<(Symptom, String)> 
     let is_recent = has_ended || age_s(time(&end["finishedAt"]), now) < CRASH_MEMORY_S;
     // One that runs again after its first failure has probably recovered.
     let repeats = restarts >= if has_ended { 1 } else { 2 };
-    if reason != "CrashLoopBackOff" && !(code != 0 && is_recent && (repeats || is_killed)) {
+    // The status does not say who stopped a container. These are the codes of a graceful exit, SIGKILL and SIGTERM.
+    let probe = probe.filter(|_| !is_killed && matches!(code, 0 | 137 | 143));
+    let has_failed = code != 0 || (probe.is_some() && !has_ended);
+    if reason != "CrashLoopBackOff" && !(has_failed && is_recent && (repeats || is_killed)) {
         return None;
     }
-    let how = if is_killed { "ran out of memory".to_owned() } else { format!("exited with code {code}") };
+    let how = match probe {
+        Some(probe) => format!("probably failed its {probe} probe"),
+        None if is_killed => "ran out of memory".to_owned(),
+        None => format!("exited with code {code}"),
+    };
     let times = if restarts == 1 { "once".to_owned() } else { format!("{restarts} times") };
     let cause = format!("Container {name} {how} and was restarted {times}. {}", text(&end["message"]));
     Some((Symptom::Crashes, cause.trim_end().to_owned()))
@@ -189,7 +215,7 @@ impl Fault {
     }
 
     pub(super) fn problem(&self, workload: Reference) -> Problem {
-        let summary = match workload.kind == Kind::POD {
+        let summary = match workload.kind == Kind::POD.any() {
             true => format!("{workload} {}.", self.verb()),
             false => format!("{} of {workload} {}.", self.pods(), self.verb()),
         };
@@ -202,7 +228,12 @@ impl Fault {
             Symptom::NotReady => (Severity::Warning, "NotReady"),
         };
         let problem = Problem::of(workload, severity, reason, summary).because(&self.cause).since(self.since);
-        Problem { pod: Some(self.pod.clone()), sources: vec![Kind::POD], ..problem }
+        Problem {
+            pod: Some(self.pod.clone()),
+            sources: vec![Kind::POD.any()],
+            topic: self.topic.clone(),
+            ..problem
+        }
     }
 }
 
@@ -255,6 +286,23 @@ mod tests {
     }
 
     #[test]
+    fn a_probe_is_blamed_only_for_exits_that_it_can_cause() {
+        for (probe, code, reason, expected) in [
+            ("livenessProbe", 0, "Completed", "probably failed its liveness probe"),
+            ("startupProbe", 137, "Error", "probably failed its startup probe"),
+            ("livenessProbe", 137, "OOMKilled", "ran out of memory"),
+            ("livenessProbe", 1, "Error", "exited with code 1"),
+            ("readinessProbe", 143, "Error", "exited with code 143"),
+        ] {
+            let end = json!({"exitCode": code, "reason": reason, "finishedAt": CREATED});
+            let status = json!({"name": "c", "restartCount": 2, "lastState": {"terminated": end}});
+            let pod = json!({"spec": {"containers": [{"name": "c", probe: {}}]}, "status": {"containerStatuses": [status]}});
+            let cause = fault(&Object::of(pod), CREATED.parse().unwrap()).unwrap().cause;
+            assert_eq!(cause, format!("Container c {expected} and was restarted 2 times."));
+        }
+    }
+
+    #[test]
     fn a_pod_belongs_to_the_workload_that_people_wrote() {
         for (api_version, kind, owner, hash, expected) in [
             ("apps/v1", "ReplicaSet", "web-5d4", "5d4", "Deployment shop/web"),
@@ -271,7 +319,14 @@ mod tests {
 
     #[test]
     fn the_worst_symptom_of_a_workload_is_counted() {
-        let one = |symptom| Fault { symptom, cause: "x".repeat(999), since: None, pod: "p".into(), count: 1 };
+        let one = |symptom| Fault {
+            symptom,
+            cause: "x".repeat(999),
+            since: None,
+            pod: "p".into(),
+            count: 1,
+            topic: None,
+        };
         let mut all = one(Symptom::NotReady);
         for symptom in [Symptom::Crashes, Symptom::Waits, Symptom::Crashes] {
             all.merge(one(symptom));

@@ -1,5 +1,7 @@
 //! What the rules of the overview produce.
 
+use std::borrow::Cow;
+
 use api::GroupVersionResource;
 use jiff::Timestamp;
 use serde::Serialize;
@@ -7,7 +9,7 @@ use serde::Serialize;
 use super::limits::CAUSE_CHARS_MAX;
 
 /// A built-in kind that the rules read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Kind {
     pub(super) group: &'static str,
     pub(super) kind: &'static str,
@@ -15,18 +17,37 @@ pub(super) struct Kind {
 }
 
 impl Kind {
+    pub(super) const API_SERVICE: Self = Self::new("apiregistration.k8s.io", "APIService", "apiservices");
+    pub(super) const AUTOSCALER: Self =
+        Self::new("autoscaling", "HorizontalPodAutoscaler", "horizontalpodautoscalers");
     pub(super) const CLAIM: Self = Self::new("", "PersistentVolumeClaim", "persistentvolumeclaims");
     pub(super) const CONFIG_MAP: Self = Self::new("", "ConfigMap", "configmaps");
+    pub(super) const CRON_JOB: Self = Self::new("batch", "CronJob", "cronjobs");
     pub(super) const DAEMON_SET: Self = Self::new("apps", "DaemonSet", "daemonsets");
     pub(super) const DEPLOYMENT: Self = Self::new("apps", "Deployment", "deployments");
+    pub(super) const ENDPOINT_SLICE: Self = Self::new("discovery.k8s.io", "EndpointSlice", "endpointslices");
     pub(super) const EVENT: Self = Self::new("", "Event", "events");
+    pub(super) const INGRESS: Self = Self::new("networking.k8s.io", "Ingress", "ingresses");
+    pub(super) const INGRESS_CLASS: Self = Self::new("networking.k8s.io", "IngressClass", "ingressclasses");
     pub(super) const JOB: Self = Self::new("batch", "Job", "jobs");
+    pub(super) const MUTATING_WEBHOOKS: Self = Self::new(
+        "admissionregistration.k8s.io",
+        "MutatingWebhookConfiguration",
+        "mutatingwebhookconfigurations",
+    );
     pub(super) const NAMESPACE: Self = Self::new("", "Namespace", "namespaces");
     pub(super) const NODE: Self = Self::new("", "Node", "nodes");
     pub(super) const POD: Self = Self::new("", "Pod", "pods");
     pub(super) const REPLICA_SET: Self = Self::new("apps", "ReplicaSet", "replicasets");
     pub(super) const SECRET: Self = Self::new("", "Secret", "secrets");
+    pub(super) const SERVICE: Self = Self::new("", "Service", "services");
     pub(super) const STATEFUL_SET: Self = Self::new("apps", "StatefulSet", "statefulsets");
+    pub(super) const STORAGE_CLASS: Self = Self::new("storage.k8s.io", "StorageClass", "storageclasses");
+    pub(super) const VALIDATING_WEBHOOKS: Self = Self::new(
+        "admissionregistration.k8s.io",
+        "ValidatingWebhookConfiguration",
+        "validatingwebhookconfigurations",
+    );
     pub(super) const VOLUME: Self = Self::new("", "PersistentVolume", "persistentvolumes");
 
     const fn new(group: &'static str, kind: &'static str, resource: &'static str) -> Self {
@@ -37,6 +58,24 @@ impl Kind {
         GroupVersionResource::new(self.group, "v1", self.resource)
     }
 
+    pub(super) fn any(self) -> AnyKind {
+        AnyKind { group: self.group.into(), kind: self.kind.into(), resource: self.resource.into() }
+    }
+
+    pub(super) fn named(self, namespace: &str, name: &str) -> Reference {
+        self.any().named(namespace, name)
+    }
+}
+
+/// A built-in or custom kind.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
+pub(super) struct AnyKind {
+    pub(super) group: Cow<'static, str>,
+    pub(super) kind: Cow<'static, str>,
+    pub(super) resource: Cow<'static, str>,
+}
+
+impl AnyKind {
     pub(super) fn named(self, namespace: &str, name: &str) -> Reference {
         Reference { kind: self, namespace: namespace.to_owned(), name: name.to_owned() }
     }
@@ -46,7 +85,7 @@ impl Kind {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 pub(super) struct Reference {
     #[serde(flatten)]
-    pub(super) kind: Kind,
+    pub(super) kind: AnyKind,
     pub(super) namespace: String,
     pub(super) name: String,
 }
@@ -86,20 +125,45 @@ pub(super) struct Problem {
     pub(super) uses: Vec<Reference>,
     /// What it was read from. Only those who may list all of these in its namespace see it.
     #[serde(skip)]
-    pub(super) sources: Vec<Kind>,
+    pub(super) sources: Vec<AnyKind>,
+    /// The Events that may add to the cause.
+    #[serde(skip)]
+    pub(super) topic: Option<Topic>,
+    /// The newest message on that topic, for callers who may list Events.
+    #[serde(skip)]
+    pub(super) event: Option<String>,
+}
+
+/// Selects the warning Events of one object that have one reason.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Topic {
+    pub(super) uid: String,
+    pub(super) reason: &'static str,
 }
 
 impl Problem {
     /// A problem of a server, which is shown to those who may see the nodes.
     pub(super) fn of_server(severity: Severity, reason: &'static str, summary: String) -> Self {
-        let (cause, uses, sources) = (String::new(), Vec::new(), vec![Kind::NODE]);
-        Self { severity, reason, summary, cause, since: None, object: None, pod: None, uses, sources }
+        let (cause, uses, sources) = (String::new(), Vec::new(), vec![Kind::NODE.any()]);
+        Self {
+            severity,
+            reason,
+            summary,
+            cause,
+            since: None,
+            object: None,
+            pod: None,
+            uses,
+            sources,
+            topic: None,
+            event: None,
+        }
     }
 
     /// A problem that was read from the object itself.
     pub(super) fn of(object: Reference, severity: Severity, reason: &'static str, summary: String) -> Self {
         Self {
-            sources: vec![object.kind],
+            sources: vec![object.kind.clone()],
             object: Some(object),
             ..Self::of_server(severity, reason, summary)
         }

@@ -92,7 +92,7 @@ pub(super) fn problems(plane: &ControlPlane, now: Timestamp) -> Vec<Problem> {
 /// The rule for the certificate in a Secret.
 pub(super) fn secret(object: Reference, validity: Validity, now: Timestamp) -> Option<Problem> {
     let problem = certificate(&format!("in {object}"), validity, now)?;
-    Some(Problem { sources: vec![object.kind], object: Some(object), ..problem })
+    Some(Problem { sources: vec![object.kind.clone()], object: Some(object), ..problem })
 }
 
 fn certificate(name: &str, validity: Validity, now: Timestamp) -> Option<Problem> {

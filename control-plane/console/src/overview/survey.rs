@@ -9,11 +9,13 @@ use registry::{Encoded, Registry, Snapshot};
 
 use super::{
     Usage,
+    cache::{Cache, Objects as _},
     limits::{NODES_SHOWN_MAX, PROBLEMS_MAX, PROBLEMS_PER_NAMESPACE_MAX},
     nodes::{self, Gauge, Node},
-    object::{Object, text},
+    object::Object,
     pods::{self, Fault},
-    problem::{Kind, Problem, Reference},
+    problem::{AnyKind, Kind, Problem, Reference, Topic, shortened},
+    rules,
     servers::{self, ControlPlane},
     workloads,
 };
@@ -22,10 +24,19 @@ const WORKLOADS: [Kind; 4] = [Kind::DEPLOYMENT, Kind::STATEFUL_SET, Kind::DAEMON
 /// Of these only the deletions are looked at.
 const DELETABLE: [Kind; 3] = [Kind::NAMESPACE, Kind::CLAIM, Kind::VOLUME];
 
-/// The kinds whose caches must be filled first. That of Events is started only when a workload lacks pods, and that of Secrets
+/// The kinds whose caches must be filled first. That of Events is started only when a problem needs it, and that of Secrets
 /// stays empty while a key service is down.
-pub(super) fn needed() -> impl Iterator<Item = Kind> {
-    [Kind::POD, Kind::NODE].into_iter().chain(WORKLOADS).chain(DELETABLE)
+pub(super) fn needed() -> Vec<Kind> {
+    let read = [
+        Kind::POD,
+        Kind::NODE,
+        Kind::CRON_JOB,
+        Kind::ENDPOINT_SLICE,
+        Kind::INGRESS_CLASS,
+        Kind::STORAGE_CLASS,
+    ];
+    let checked = rules::BUILT_IN.iter().map(|row| row.0);
+    read.into_iter().chain(WORKLOADS).chain(DELETABLE).chain(checked).collect()
 }
 
 /// All that is wrong in the cluster, at one moment.
@@ -62,12 +73,12 @@ impl Survey {
             let pod = pods.as_ref().and_then(|pods| pods.get(namespace, pod)?.tree().ok());
             pod.map(|pod| pods::uses(&pod)).unwrap_or_default()
         };
-        let mut refusals = None;
+        let cache = Cache::new(registry);
         for kind in WORKLOADS {
             for workload in objects(cached(kind).as_ref()) {
                 let refusal = workloads::lacks_pods(kind, &workload).then(|| {
-                    let all = refusals.get_or_insert_with(|| read_refusals(cached(Kind::EVENT).as_ref()));
-                    all.get(&workload.metadata.uid).map(|(_, message)| message.clone())
+                    let topic = Topic { uid: workload.metadata.uid.clone(), reason: "FailedCreate" };
+                    cache.event(&workload.metadata.namespace, &topic)
                 });
                 let fault = faults.get(&workload.reference(kind));
                 let problem = workloads::deletion(kind, &workload, now).or_else(|| {
@@ -90,7 +101,10 @@ impl Survey {
             let name = || Kind::SECRET.named(&secret.namespace, &secret.name);
             survey.add(validity(secret).and_then(|validity| servers::secret(name(), validity, now)));
         }
+        survey.apply_rules(registry, &cache, now);
         for problem in &mut survey.problems {
+            let event = problem.topic.as_ref().and_then(|topic| cache.event(problem.namespace(), topic));
+            problem.event = event.as_deref().map(shortened);
             problem.uses = problem.pod.as_ref().map(|pod| uses(problem.namespace(), pod)).unwrap_or_default();
         }
         // Stable, so causes stay before their effects: servers, nodes, rollouts, pods.
@@ -104,6 +118,34 @@ impl Survey {
         *count += 1;
         if *count <= PROBLEMS_PER_NAMESPACE_MAX && self.problems.len() < PROBLEMS_MAX {
             self.problems.push(problem);
+        }
+    }
+
+    fn apply_rules(&mut self, registry: &Registry, cache: &Cache<'_>, now: Timestamp) {
+        let context = rules::Context::new(cache, now);
+        let mut apply = |kind: &AnyKind, rules: &[rules::Rule], object: &Encoded| {
+            context.problems(kind, rules, object).into_iter().for_each(|problem| self.add(Some(problem)));
+        };
+        for (kind, rules) in rules::BUILT_IN {
+            cache.list(*kind, "").iter().for_each(|object| apply(&kind.any(), rules, object));
+        }
+        // All versions of a custom resource share one cache.
+        let mut custom = BTreeMap::new();
+        for row in registry.catalog().rows() {
+            if row.location.as_ref().is_some_and(|location| location.declared_at > 0) {
+                let kind = AnyKind {
+                    group: row.group.clone().into(),
+                    kind: row.kind.clone().into(),
+                    resource: row.plural.clone().into(),
+                };
+                // Starts filling all caches before waiting for any.
+                custom.insert(kind, (row.gvr(), registry.cached(&row.gvr())));
+            }
+        }
+        for (kind, (resource, snapshot)) in custom {
+            for object in snapshot.or_else(|| cache.filled(&resource)).iter().flat_map(Snapshot::iter) {
+                apply(&kind, rules::of_group(&kind.group), object);
+            }
         }
     }
 
@@ -167,24 +209,6 @@ impl Survey {
 
 fn objects(snapshot: Option<&Snapshot>) -> impl Iterator<Item = Object> {
     snapshot.into_iter().flat_map(Snapshot::iter).filter_map(|encoded| Object::read(encoded))
-}
-
-/// The revision and message of the newest `FailedCreate` Event, by the UID of its object.
-fn read_refusals(events: Option<&Snapshot>) -> HashMap<String, (i64, String)> {
-    let mut newest = HashMap::<String, (i64, String)>::new();
-    let events = events.into_iter().flat_map(Snapshot::iter);
-    for event in events.filter(|event| event.fields.get("reason") == Some("FailedCreate")) {
-        let Ok(tree) = event.tree() else { continue };
-        // Anybody can write an Event that names an object of another namespace.
-        if tree["involvedObject"]["namespace"] != event.namespace.as_str() {
-            continue;
-        }
-        let kept = newest.entry(text(&tree["involvedObject"]["uid"]).to_owned()).or_default();
-        if event.revision > kept.0 {
-            *kept = (event.revision, text(&tree["message"]).to_owned());
-        }
-    }
-    newest
 }
 
 fn validity(secret: &Encoded) -> Option<Validity> {

@@ -43,7 +43,10 @@ pub(super) fn problem(
     }
     // A StatefulSet also lacks pods while it waits for one that fails, and its Event may be an old one.
     if let Some(refusal) = refusal.filter(|_| fault.is_none() && lacks_pods(kind, workload)) {
-        return Some(Problem { sources: vec![kind, Kind::EVENT], ..cannot_create().because(refusal) });
+        return Some(Problem {
+            sources: vec![kind.any(), Kind::EVENT.any()],
+            ..cannot_create().because(refusal)
+        });
     }
     let is_rolling = match kind {
         Kind::DEPLOYMENT => workload.count("updatedReplicas") < workload.count("replicas"),
@@ -57,7 +60,12 @@ pub(super) fn problem(
         let problem =
             critical("RolloutStuck", format!("The rollout of {object} is stuck: {}.", fault.clause()));
         let problem = problem.because(&fault.cause).since(fault.since);
-        return Some(Problem { pod: Some(fault.pod.clone()), sources: vec![kind, Kind::POD], ..problem });
+        return Some(Problem {
+            pod: Some(fault.pod.clone()),
+            sources: vec![kind.any(), Kind::POD.any()],
+            topic: fault.topic.clone(),
+            ..problem
+        });
     }
     let late = workload.condition("Progressing", "False").filter(|_| fault.is_none())?;
     let problem = critical("RolloutStuck", format!("The rollout of {object} is stuck."));
@@ -101,8 +109,14 @@ mod tests {
 
     #[test]
     fn a_rollout_is_stuck_as_soon_as_its_pods_fail() {
-        let crash =
-            Fault { symptom: Symptom::Crashes, cause: "exit".into(), since: None, pod: "p".into(), count: 1 };
+        let crash = Fault {
+            symptom: Symptom::Crashes,
+            cause: "exit".into(),
+            since: None,
+            pod: "p".into(),
+            count: 1,
+            topic: None,
+        };
         let has = |kind: &str, status: &str| json!({"conditions": [{"type": kind, "status": status, "message": "why", "lastTransitionTime": THEN}]});
         let (rolling, rolled) =
             (json!({"replicas": 3, "updatedReplicas": 1}), json!({"replicas": 2, "updatedReplicas": 2}));
