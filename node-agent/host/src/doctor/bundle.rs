@@ -59,7 +59,7 @@ pub fn write_bundle(report: &Report, file: &Path) -> Result<(), FileError> {
     let Subject { config, status, node, .. } = &*report.subject;
     let status = status.get().and_then(|status| status.as_ref().ok());
     let mut texts = vec![
-        ("doctor.txt", format!("kontiki {}\n{report}", env!("CARGO_PKG_VERSION"))),
+        ("doctor.txt", format!("kontiki {}\n{report:#}", env!("CARGO_PKG_VERSION"))),
         ("status.json", serde_json::to_string_pretty(&status).unwrap_or_default()),
         ("config.yaml", config.to_yaml()),
     ];

@@ -6,6 +6,7 @@ use operations::{
     rotation::{Key, Overview, Request},
     upgrade::Phase,
 };
+use serde::Deserialize;
 
 use super::{Finding, JOURNAL, Skip, Subject, Verdict, probe};
 use crate::{
@@ -154,4 +155,31 @@ pub(super) fn rotation(subject: &Subject) -> Result<Verdict, Skip> {
         }
     }
     Ok(Verdict::new("none is under way", None))
+}
+
+/// The part of the console's overview that is printed.
+#[derive(Deserialize)]
+pub(super) struct Problems {
+    problems: Vec<Problem>,
+    more: bool,
+}
+
+#[derive(Deserialize)]
+struct Problem {
+    summary: String,
+    cause: String,
+}
+
+/// Reports only warnings: a tenant's mistake is not a fault of this machine.
+pub(super) fn overview(subject: &Subject) -> Result<Verdict, Skip> {
+    subject.has(Role::Server)?;
+    let (api, access) = (subject.api()?, subject.access()?);
+    Ok(warnings(probe::wait(access.get::<Problems>(api, "/kontiki/v1/overview"))??))
+}
+
+pub(super) fn warnings(Problems { problems, more }: Problems) -> Verdict {
+    let lines = problems.iter().map(|it| format!("{} {}", it.summary, it.cause).trim_end().to_owned());
+    let more =
+        more.then(|| "More problems: kubectl get --raw '/kontiki/v1/overview?namespace=NAME'".to_owned());
+    Verdict { warnings: lines.chain(more).collect(), ..Verdict::new("no problems", None) }
 }

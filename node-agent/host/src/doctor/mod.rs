@@ -4,7 +4,7 @@
 //!   machine   kernel, cgroups, programs, ports, disks, certificates, the service
 //!   identity  cloned disks, and a different cluster at the same address
 //!   network   firewall, clock, pods of other nodes, MTU, DNS, registries
-//!   cluster   servers, nodes, backups, upgrade, rotation
+//!   cluster   servers, nodes, backups, upgrade, rotation, the problems in the overview
 //!   volumes   missing data, the trash
 //!   local     what differs for a cluster from `kontiki up`
 //!   probe     one command, one request, one ping
@@ -134,9 +134,11 @@ const CHECKS: &[(&str, Check)] = &[
     ("upgrade-key", machine::upgrade_key),
     ("upgrade", cluster::upgrade),
     ("rotation", cluster::rotation),
+    ("overview", cluster::overview),
 ];
 
 /// What the checks have found. It is displayed with one line for each, and two for each finding.
+/// The alternate form, `{:#}`, omits the warnings, which can quote the output of containers.
 pub struct Report {
     subject: Arc<Subject>,
     checks: Vec<(&'static str, Result<Verdict, Skip>)>,
@@ -161,7 +163,7 @@ pub fn examine_local(data_dir: &Path) -> Result<Report, crate::local::Error> {
 }
 
 impl Report {
-    /// How many findings there are.
+    /// How many findings there are. Warnings do not count.
     pub fn findings(&self) -> usize {
         self.checks.iter().filter_map(|(_, verdict)| verdict.as_ref().ok()).map(|of| of.findings.len()).sum()
     }
@@ -172,6 +174,13 @@ impl fmt::Display for Report {
         for (name, verdict) in &self.checks {
             match verdict {
                 Err(why) => writeln!(f, "skip  {name:<14}{}", chain(why))?,
+                Ok(verdict) if verdict.findings.is_empty() && !verdict.warnings.is_empty() => {
+                    if !f.alternate() {
+                        for warning in &verdict.warnings {
+                            writeln!(f, "warn  {name:<14}{}", warning.replace(char::is_control, " "))?;
+                        }
+                    }
+                }
                 Ok(verdict) if verdict.findings.is_empty() => {
                     writeln!(f, "ok    {name:<14}{}", verdict.seen)?
                 }
@@ -218,11 +227,13 @@ struct Verdict {
     /// What was seen; shown if there are no findings.
     seen: String,
     findings: Vec<Finding>,
+    /// Problems that do not affect the exit status; shown if there are no findings.
+    warnings: Vec<String>,
 }
 
 impl Verdict {
     fn new(seen: impl Into<String>, findings: impl IntoIterator<Item = Finding>) -> Self {
-        Self { seen: seen.into(), findings: findings.into_iter().collect() }
+        Self { seen: seen.into(), findings: findings.into_iter().collect(), warnings: Vec::new() }
     }
 }
 
@@ -330,6 +341,16 @@ fn roles_on_disk() -> Config {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn problems_in_the_overview_are_warnings_and_stay_out_of_the_bundle() {
+        let overview = serde_json::json!({"problems": [{"summary": "Pod a/b crashes.", "cause": "Last\nwords"}], "more": true});
+        let verdict = cluster::warnings(serde_json::from_value(overview).unwrap());
+        let report = Report { checks: vec![("overview", Ok(verdict))], subject: Arc::default() };
+        let expected = "warn  overview      Pod a/b crashes. Last words\nwarn  overview      More problems";
+        assert!(report.to_string().starts_with(expected), "{report}");
+        assert_eq!((report.findings(), format!("{report:#}")), (0, String::new()));
+    }
 
     #[test]
     fn a_check_that_hangs_is_a_finding_and_holds_up_no_other() {
