@@ -80,7 +80,7 @@ impl KubeContext for Context {
     }
 }
 
-fn connect(channel: Channel, field_manager: &str, fence: Option<&Fence>) -> kube::Client {
+pub(crate) fn connect(channel: Channel, field_manager: &str, fence: Option<&Fence>) -> kube::Client {
     let mut headers = HeaderMap::new();
     // The default field manager is the user agent up to its first slash.
     if let Ok(agent) = HeaderValue::from_str(&format!("{field_manager}/kube-rs")) {

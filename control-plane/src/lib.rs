@@ -46,7 +46,8 @@
 //! | `console` | the web console | |
 //! | `multicluster` | cluster sets: Services and workloads across clusters | |
 //! | `pod-logs` | `node`, and logs that outlive their pod, their search and forwarding | |
-//! | `full` | all of these | |
+//! | `full` | all of the above | |
+//! | `simulation` | `kontiki::simulation`: seeded fault tests in virtual time; Linux only | kube, the node agent |
 
 #[cfg(feature = "node")]
 pub mod agent;
@@ -100,6 +101,8 @@ pub mod roles;
 mod scheduling;
 #[cfg(any(feature = "history", feature = "monitoring", feature = "console"))]
 mod services;
+#[cfg(all(feature = "simulation", target_os = "linux"))]
+pub mod simulation;
 mod start;
 mod startup;
 mod storage;

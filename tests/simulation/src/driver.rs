@@ -1,31 +1,16 @@
 //! The command line of both simulations. Seeds run in worker processes, so that a seed means the same whatever ran before it.
 
 use std::collections::BTreeMap;
-use std::fmt::{self, Debug};
+use std::fmt::Debug;
 use std::io::{BufRead, BufReader};
 use std::ops::Range;
 use std::process::{Command, Stdio};
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context, anyhow, bail, ensure};
-use harness::workloads::Finding;
+use kontiki::simulation::engine::{Coverage, Failure};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-
-use crate::coverage::Coverage;
-
-/// The first panic of this process. A panic in a task would otherwise go unnoticed.
-pub static PANIC: OnceLock<String> = OnceLock::new();
-
-/// Installs the panic hook that sets [`PANIC`].
-pub fn record_first_panic() {
-    let usual = std::panic::take_hook();
-    std::panic::set_hook(Box::new(move |panic| {
-        PANIC.get_or_init(|| panic.to_string());
-        usual(panic);
-    }));
-}
 
 /// The outcome of a seed.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,36 +29,6 @@ impl Report {
     /// The report of a seed that could not be run to its end.
     pub fn failed(seed: u64, failure: Failure) -> Self {
         Self { seed, digest: 0, coverage: Coverage::default(), failure: Some(failure) }
-    }
-}
-
-/// A violated invariant.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Failure {
-    /// The name of the invariant.
-    pub check: String,
-    /// What was observed.
-    pub detail: String,
-}
-
-impl Failure {
-    /// A violation of the invariant `check`.
-    pub fn new(check: &str, detail: impl fmt::Display) -> Self {
-        Self { check: check.to_owned(), detail: detail.to_string() }
-    }
-}
-
-impl From<Finding> for Failure {
-    fn from(finding: Finding) -> Self {
-        Self::new(finding.check, finding.detail)
-    }
-}
-
-impl std::error::Error for Failure {}
-
-impl fmt::Display for Failure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.check, self.detail)
     }
 }
 

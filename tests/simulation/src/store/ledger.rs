@@ -7,11 +7,11 @@ use std::sync::Arc;
 use harness::check::log::Change;
 use harness::store_load::limits::KEYS;
 use harness::store_load::workload::{key_number, value_number};
+use kontiki::simulation::engine::{Coverage, Trace};
 use parking_lot::{Mutex, MutexGuard};
 use raft::{LogIndex, ObservedEntry, ObservedVote, Observer};
 use store_client::ChangeKind;
 
-use crate::coverage::Coverage;
 use crate::store::invariants::committed::Committed;
 use crate::store::invariants::hashes::Hashes;
 use crate::store::invariants::leaders::Leaders;
@@ -19,7 +19,6 @@ use crate::store::invariants::logs::Logs;
 use crate::store::invariants::majority::Majority;
 use crate::store::invariants::revisions::Revisions;
 use crate::store::invariants::votes::Silence;
-use crate::trace::Trace;
 
 /// What the keys of leases begin with.
 pub const LEASED: &str = "l/";

@@ -4,14 +4,14 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc;
 
+use kontiki::simulation::engine::{Failure, PANIC, record_first_panic};
 use raft::bugs::Bug;
 
-use crate::driver::{PANIC, record_first_panic};
+use crate::Report;
 use crate::store::cluster::{Cluster, Fate};
 use crate::store::invariants::{convergence, leases, linearizable, reads, watches};
 use crate::store::limits::{BOOT_MS, CALLS_MIN, CONVERGE_MS, SAMPLE_MS, STEP_MAX};
 use crate::store::plan::{Plan, Programs};
-use crate::{Failure, Report};
 
 /// How to run.
 #[derive(Clone, Copy, Debug, Default)]

@@ -20,6 +20,7 @@ macro_rules! bugs {
     };
 }
 
+mod builder;
 mod cluster;
 mod recovery;
 mod simulator;

@@ -5,10 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use kontiki::simulation::engine::{
+    World,
+    limits::IDLE_MS,
+    network::{Listener, Stream},
+};
 use parking_lot::Mutex;
-use simulation_tests::World;
-use simulation_tests::limits::IDLE_MS;
-use simulation_tests::network::{Listener, Stream};
 use simulation_tests::store::clock::{Clock, START_UNIX_MS};
 use simulation_tests::store::run::stand_still;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

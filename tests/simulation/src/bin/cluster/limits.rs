@@ -2,18 +2,15 @@
 
 use std::ops::Range;
 
+pub use kontiki::simulation::engine::limits::{BOOT_MS, CALL_MS, LONG_LOG, SAMPLE_MS};
 use store::Sizes;
 
 /// Seeds that begin with the same booted cluster. Booting costs as much as a few seeds.
 pub const BATCH_SEEDS: u64 = 32;
 /// Enough for "most nodes are silent" to mean something.
 pub const NODES: usize = 5;
-/// Longest for a new cluster to have all its nodes ready.
-pub const BOOT_MS: u64 = 60_000;
 /// Rest after that. Neighbors report a node only after it has been ready for 20 s.
 pub const SETTLE_MS: u64 = 35_000;
-/// Longest for a call of the driver to a cluster without faults.
-pub const CALL_MS: u64 = 30_000;
 /// Longest for the workloads to start, to converge and to be removed, each. Covers the longest backoff of a controller twice.
 pub const PATIENCE_MS: u64 = 180_000;
 /// Time between the start of the workloads and the first fault.
@@ -22,15 +19,6 @@ pub const WARM_UP_MS: Range<u64> = 500..3_000;
 pub const FAULTS_MS: u64 = 12_000;
 /// Mean pause between two steps of a workload. A run costs about as much for its writes as for its length.
 pub const WORKLOAD_PAUSE_MS: u64 = 7_000;
-/// Time between two flushes of the storage engines. Until then they keep every version that a crash may leave.
-pub const FLUSH_MS: u64 = 5_000;
-/// Sizes with which a server catches up from the log. Segments are small, so that the memory of a disk grows evenly.
-pub const LONG_LOG: Sizes = Sizes {
-    log_segment_bytes: 64 << 10,
-    log_keep_bytes: 64 << 20,
-    log_keep_absent_ms: 600_000,
-    snapshot_bytes: 64 << 20,
-};
 /// Sizes with which a server that was away for some seconds catches up from a snapshot.
 pub const SHORT_LOG: Sizes = Sizes {
     log_segment_bytes: 32 << 10,
@@ -38,10 +26,6 @@ pub const SHORT_LOG: Sizes = Sizes {
     log_keep_absent_ms: 2_000,
     snapshot_bytes: 256 << 10,
 };
-/// Time between two looks at the findings of the workloads.
-pub const SAMPLE_MS: u64 = 100;
-/// Time between two reports of the containers that run, if none starts or ends.
-pub const CONTAINERS_MS: u64 = 500;
 
 /// Longest until a killed leader of the controllers is replaced.
 pub const TAKEOVER_MS: u64 = 2_000;
@@ -79,12 +63,3 @@ pub const EXTRA_TASKS_MAX: usize = 24;
 pub const LEADER_TASKS_MAX: usize = 180;
 /// Longest until what was left over has ended.
 pub const LEFTOVERS_MS: u64 = 45_000;
-
-/// Real seconds after which a seed is taken to hang. It needs a few.
-pub const HANG_S: u32 = 300;
-/// Bytes of the stack of the thread that runs all hosts.
-pub const STACK_BYTES: usize = 64 << 20;
-/// Bytes to which the cluster CA's certificate is padded. It is copied into objects, and its signature has no fixed length.
-pub const CA_BYTES: usize = 800;
-/// Free space that the directory of a simulation needs, because backups refuse to fill a disk.
-pub const FREE_BYTES_MIN: u64 = 1 << 30;

@@ -14,24 +14,21 @@
 //! Replaced are disks, the storage engine, connections, TLS (the address of a host says who it is), clocks and randomness.
 //! `docs/testing.md` says what is checked.
 
+mod allocator;
 mod batch;
-mod cluster;
-mod faults;
 mod limits;
 mod log;
-mod node;
 mod plan;
 mod recovery;
 mod run;
 mod scenarios;
-mod server;
-mod system;
-mod tree;
 
 use api::known_bugs::switch;
 use clap::Parser;
 use simulation_tests::driver::{self, Simulation};
 use simulation_tests::{CLUSTER_BUGS, RECOVERY_BUGS};
+
+kontiki::simulation::install!();
 
 #[derive(Parser)]
 #[command(about = "Simulates whole clusters, each with its own faults, and checks the invariants")]

@@ -1,5 +1,6 @@
 //! What a seed means: which scenario, and which faults when. Pure.
 
+use kontiki::simulation::engine::{Direction, Fault, Reach, Who};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
@@ -70,73 +71,6 @@ pub struct Strike {
     pub at_ms: u64,
     pub for_ms: u64,
     pub fault: Fault,
-}
-
-/// A host, chosen when the fault strikes.
-#[derive(Clone, Copy, Debug)]
-pub enum Who {
-    Server(usize),
-    StoreLeader,
-    Node(usize),
-}
-
-#[derive(Clone, Copy, Debug)]
-pub enum Fault {
-    /// The process ends. A server's disk keeps all that was written, a node's containers run on.
-    Kill(Who),
-    /// The machine vanishes: what was not synced is lost, containers end, nobody is told.
-    PowerOff(Who),
-    /// All servers lose power.
-    Blackout,
-    Pause(Who),
-    /// Its links are cut: to the servers alone or to all hosts, in one direction or both.
-    Cut(Who, Reach, Direction),
-    /// The link to one server is cut.
-    CutLink(Who, usize, Direction),
-    /// All its packets are late by so many milliseconds.
-    Delay(Who, u64),
-    /// It loses so many percent of its packets.
-    Lose(Who, u32),
-    /// A write to its log takes so many milliseconds.
-    SlowDisk(Who, u64),
-    HungDisk(Who),
-    /// Its wall clock jumps by so many milliseconds, and back at the end.
-    Clock(Who, i64),
-}
-
-#[derive(Clone, Copy, Debug)]
-pub enum Reach {
-    Servers,
-    All,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Direction {
-    In,
-    Out,
-    Both,
-}
-
-impl Fault {
-    /// Under which name it is counted.
-    pub fn name(self) -> String {
-        let (what, who) = match self {
-            Self::Blackout => return "fault: all servers lose power".to_owned(),
-            Self::Kill(who) => ("is killed", who),
-            Self::PowerOff(who) => ("loses power", who),
-            Self::Pause(who) => ("is paused", who),
-            Self::Cut(who, _, Direction::In | Direction::Out) => ("is cut off one way", who),
-            Self::Cut(who, Reach::Servers, Direction::Both) => ("is cut from the servers", who),
-            Self::Cut(who, Reach::All, Direction::Both) => ("is cut from all", who),
-            Self::CutLink(who, ..) => ("is cut from one server", who),
-            Self::Delay(who, _) => ("has slow links", who),
-            Self::Lose(who, _) => ("loses packets", who),
-            Self::SlowDisk(who, _) => ("has a slow disk", who),
-            Self::HungDisk(who) => ("has a hung disk", who),
-            Self::Clock(who, _) => ("has a wrong clock", who),
-        };
-        format!("fault: a {} {what}", if matches!(who, Who::Node(_)) { "node" } else { "server" })
-    }
 }
 
 pub fn plan(seed: u64, servers: usize) -> Plan {

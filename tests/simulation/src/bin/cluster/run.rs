@@ -3,27 +3,26 @@
 use std::path::Path;
 use std::time::Duration;
 
-use harness::workloads::Run;
-use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
-use simulation_tests::{Failure, HostId, Report};
+use harness::workloads::{Finding, Monitor, Run, RunningPod};
+use kontiki::simulation::engine::{Cluster, Failure, HostId, Observer};
+use node_sim::PodRef;
+use rand::Rng;
+use simulation_tests::Report;
 
 use crate::batch::Booted;
-use crate::cluster::Cluster;
 use crate::limits::{
     BOOT_MS, BYTES_PER_REVISION_MAX, EXTRA_TASKS_MAX, GROWTH_BYTES_MAX, LEADER_TASKS_MAX, LEFTOVERS_MS,
     NODES, PATIENCE_MS, SETTLE_MS, WARM_UP_MS, WORKLOAD_PAUSE_MS,
 };
 use crate::plan::{self, Plan, Scenario};
-use crate::scenarios::expect;
-use crate::system;
+use crate::scenarios::{self, OWN_NAMESPACE, expect};
 
 /// Starts the cluster of a batch, and lets it come to rest.
 pub fn boot(batch: u64, directory: &Path, loud: bool) -> Result<Cluster, Failure> {
-    let cluster = Cluster::new(batch, directory, loud);
-    let mut cluster = cluster.map_err(|why| Failure::new("boot", format!("{why:#}")))?;
+    let mut cluster = Cluster::new(batch, plan::servers(batch), NODES, plan::sizes(batch), directory, loud)?;
+    cluster.start();
     let is_ready = cluster.until(BOOT_MS, |cluster| {
-        Ok(cluster.readiness()?.iter().filter(|(status, _)| status == "True").count() == NODES)
+        Ok(scenarios::readiness(cluster)?.iter().filter(|(status, _)| status == "True").count() == NODES)
     })?;
     expect(is_ready, "boot", || format!("the nodes are not ready after {BOOT_MS} ms"))?;
     cluster.note(format_args!("the nodes are ready"));
@@ -34,10 +33,7 @@ pub fn boot(batch: u64, directory: &Path, loud: bool) -> Result<Cluster, Failure
 /// Runs a seed on the cluster that its batch has booted.
 pub fn run(booted: &mut dyn Booted, seed: u64) -> Report {
     let cluster = booted.cluster();
-    system::seed(!seed);
-    rand::rng().reseed().expect("the simulated source never fails");
-    cluster.world.network().reseed(seed);
-    cluster.chance = StdRng::seed_from_u64(!seed);
+    cluster.reseed(seed);
     let began_ms = cluster.now_ms();
     let failure = booted.play_seed(seed).err();
     let cluster = booted.cluster();
@@ -69,44 +65,65 @@ fn play(cluster: &mut Cluster, seed: u64, plan: &Plan) -> Result<(), Failure> {
     let before = Usage::of(cluster);
     let (early, late): (Vec<_>, Vec<_>) =
         plan.scenario.into_iter().partition(|one| *one == Scenario::ManyTerms);
-    early.into_iter().try_for_each(|scenario| cluster.play(scenario))?;
+    early.into_iter().try_for_each(|scenario| scenarios::play(cluster, scenario, None))?;
 
     let options = harness::workloads::Options {
         patience: Duration::from_millis(PATIENCE_MS),
         pause: Duration::from_millis(WORKLOAD_PAUSE_MS),
         ..harness::workloads::Options::new(seed)
     };
-    let run = cluster.wait(
-        "starting the workloads",
-        2 * PATIENCE_MS,
-        Run::start(cluster.admins.clone(), options),
-    )??;
-    cluster.monitor = Some(run.monitor());
+    let run = cluster
+        .wait("starting the workloads", 2 * PATIENCE_MS, Run::start(cluster.admins.clone(), options))?
+        .map_err(violation)?;
+    cluster.observer = Some(Box::new(Workloads(run.monitor())));
     cluster.note(format_args!("the workloads run"));
     // Their watches are open then, and their steps under way.
     let warm_up_ms = cluster.chance.random_range(WARM_UP_MS);
     cluster.pass(warm_up_ms)?;
-    late.into_iter().try_for_each(|scenario| cluster.play(scenario))?;
+    late.into_iter().try_for_each(|scenario| scenarios::play(cluster, scenario, Some(&run.monitor())))?;
 
     let began_ms = cluster.now_ms();
     for strike in &plan.strikes {
         cluster.pass((began_ms + strike.at_ms).saturating_sub(cluster.now_ms()))?;
         cluster.strike(strike.fault, strike.for_ms);
     }
-    cluster.until(u32::MAX.into(), |cluster| Ok(cluster.repairs.is_empty()))?;
+    cluster.until(u32::MAX.into(), |cluster| Ok(cluster.is_repaired()))?;
     cluster.note(format_args!("all is repaired"));
 
     let outcome = cluster.wait("ending the workloads", 4 * PATIENCE_MS, run.finish())?;
-    cluster.monitor = None;
+    cluster.observer = None;
     cluster.note(format_args!("the workloads have ended, {:016x}", outcome.digest));
     outcome.counts.into_iter().for_each(|(name, count)| cluster.coverage.add(name, count));
     if let Some(finding) = outcome.findings.into_iter().next() {
-        return Err(finding.into());
+        return Err(violation(finding));
     }
     cluster.until(LEFTOVERS_MS, |cluster| Ok(Usage::of(cluster).is_as(&before).is_ok()))?;
     let after = Usage::of(cluster);
     cluster.remark(format_args!("before: {before:?}\nafter: {after:?}"));
     after.is_as(&before)
+}
+
+fn violation(finding: Finding) -> Failure {
+    Failure::new(finding.check, finding.detail)
+}
+
+struct Workloads(Monitor);
+
+impl Observer for Workloads {
+    fn disturbed(&self, has_started: bool) {
+        self.0.disturbed(has_started);
+    }
+
+    fn running(&self, node: &str, pods: Vec<PodRef>) {
+        let pods = pods.into_iter().filter(|pod| pod.namespace != OWN_NAMESPACE);
+        let pods: Vec<_> =
+            pods.map(|pod| RunningPod { namespace: pod.namespace, name: pod.name, uid: pod.uid }).collect();
+        self.0.running(node, &pods);
+    }
+
+    fn failure(&self) -> Option<Failure> {
+        self.0.findings().into_iter().next().map(violation)
+    }
 }
 
 /// What the hosts use.

@@ -7,8 +7,9 @@ use kontiki::Peer;
 use kontiki::operations::backup::probe::Dialer;
 use kontiki::operations::backup::restore::{Archive, Member};
 use kontiki::operations::backup::{self, Key, Location, Made};
+use kontiki::simulation::engine::server::{connect, peer};
+use kontiki::simulation::engine::{Tree, grpc, system};
 use rand::Rng;
-use simulation_tests::grpc;
 use store::engine::rocks::RocksEngine;
 
 use super::Recovery;
@@ -16,9 +17,6 @@ use super::limits::RECOVERY_MS;
 use super::objects::Contents;
 use super::servers::{Image, copy};
 use crate::scenarios::expect;
-use crate::server::{connect, peer};
-use crate::system;
-use crate::tree::Tree;
 
 /// The last backup, and the state that it must restore.
 #[derive(Clone)]

@@ -17,9 +17,11 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use clap::ValueEnum;
+use kontiki::simulation::engine::{
+    Cluster, Direction, Failure, Fault, Node, Reach, Tree, Who, World, make_keys,
+};
 use rand::Rng;
 use rand::seq::IteratorRandom;
-use simulation_tests::{Failure, World};
 
 use self::limits::{
     BOOT_WRITES, ERASURE_MS, IDLE_MS, NODES, PAUSE_MS, QUIET_MS, SERVERS, SETTLE_MS, TRASH_S, WINDOW_S,
@@ -27,10 +29,6 @@ use self::limits::{
 use self::objects::{Contents, Objects, SETS};
 use self::plan::Operation;
 use crate::batch::Booted;
-use crate::cluster::{Cluster, make_keys};
-use crate::node::Node;
-use crate::plan::{Direction, Fault, Reach, Who};
-use crate::tree::Tree;
 
 /// Which operations run.
 #[derive(Clone, clap::Args)]

@@ -4,15 +4,14 @@ use std::net::SocketAddr;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use futures::FutureExt;
+use kontiki::simulation::engine::server::{API_PORT, address};
+use kontiki::simulation::engine::{Failure, network::Stream};
 use serde_json::Value;
-use simulation_tests::Failure;
-use simulation_tests::network::Stream;
 use tonic::codegen::{Bytes, http};
 
 use super::Recovery;
 use super::limits::{RECOVERY_MS, RESPONSE_BYTES_MAX, RETRY_MS};
 use crate::limits::CALL_MS;
-use crate::server::{API_PORT, address};
 
 /// The status code and the body.
 pub type Response = (u16, Value);

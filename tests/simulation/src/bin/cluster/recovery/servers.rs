@@ -9,10 +9,11 @@ use anyhow::{Context, Result};
 use apiserver::membership;
 use kontiki::Component;
 use kontiki::operations::{files::write_private, lineage, rotation};
+use kontiki::simulation::engine::server::{PEER_PORT, Server, address, peer};
+use kontiki::simulation::engine::{self, Failure, Fault, Tree, Who, World};
 use raft::disk::SimDisk;
 use rand::Rng;
 use serde_json::{Value, json};
-use simulation_tests::{Failure, World};
 use store::engine::memory::MemoryEngine;
 use store::engine::{Batch, Engine};
 
@@ -21,10 +22,7 @@ use super::objects::{SECRETS, collection};
 use super::requests::send;
 use super::{Recovery, backups};
 use crate::limits::LONG_LOG;
-use crate::plan::{Fault, Who};
 use crate::scenarios::expect;
-use crate::server::{PEER_PORT, Server, address, peer};
-use crate::tree::Tree;
 
 pub const KUBE_SYSTEM: &str = "/api/v1/namespaces/kube-system";
 /// The controllers that StatefulSets with local volumes need.
@@ -115,7 +113,7 @@ impl Recovery {
     }
 
     pub(super) fn set_members(&mut self, members: BTreeSet<usize>) {
-        let idle_ms = if members.len() == 1 { IDLE_MS } else { simulation_tests::limits::IDLE_MS };
+        let idle_ms = if members.len() == 1 { IDLE_MS } else { engine::limits::IDLE_MS };
         self.cluster.servers.iter().for_each(|server| self.cluster.world.set_idle_ms(server.host, idle_ms));
         self.members = members;
     }

@@ -5,15 +5,14 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use api::meta;
+use kontiki::simulation::engine::{Fault, Tree, Who};
 use node_agent::volume::local::{Directory, Entry, State};
 use node_agent::volume::persistent::PLUGIN;
 
 use super::Recovery;
 use super::limits::{NODES, QUIET_MS, TRASH_S};
 use super::objects::{CLAIMS, VOLUMES, collection};
-use crate::plan::{Fault, Who};
 use crate::scenarios::expect;
-use crate::tree::Tree;
 
 /// The file in each volume. It holds the volume's name.
 const FILE: &str = "rows";

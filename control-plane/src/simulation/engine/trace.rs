@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::fmt::Write;
 
-use crate::limits::TRACE_TAIL;
+use super::limits::TRACE_TAIL;
 
 /// FNV-1a over every line, and the last lines.
 pub struct Trace {

@@ -5,20 +5,22 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use kontiki::operations::identity::Guard;
 use node_agent::{Agent, Neighbor, Prober};
 use node_sim::{Disk, Machine, Watches};
+use operations::identity::Guard;
 use parking_lot::Mutex;
-use simulation_tests::{HostId, World, ambient, network};
 use tokio_util::sync::CancellationToken;
 
-use crate::limits::NODES;
-use crate::server;
+use super::limits::NODES_MAX;
+use super::{HostId, World, ambient, network, server};
 
 /// A node's machine.
 pub struct Node {
+    /// Its host in the [`World`].
     pub host: HostId,
+    /// The name of the Node object.
     pub name: String,
+    /// Its containers and its disk.
     pub machine: Machine,
     /// Whether an agent runs.
     pub is_up: bool,
@@ -29,7 +31,7 @@ pub struct Node {
 
 /// What happened on a node since the driver last asked.
 #[derive(Default)]
-pub struct News {
+pub(super) struct News {
     /// Starts and ends of sandboxes and containers.
     pub events: Vec<String>,
     /// Why the agent ended by itself.
@@ -46,7 +48,7 @@ fn name(index: usize) -> String {
 
 /// The node that has an address.
 pub fn name_at(at: IpAddr) -> Option<String> {
-    (0..NODES).find(|index| address(*index) == at).map(name)
+    (0..NODES_MAX).find(|index| address(*index) == at).map(name)
 }
 
 impl Node {
@@ -65,6 +67,7 @@ impl Node {
         Self { host, name: name(index), machine, is_up: false, servers, data_dir, news }
     }
 
+    /// Starts the agent.
     pub fn start(&mut self, world: &mut World) {
         self.is_up = true;
         let (machine, servers, news) = (self.machine.clone(), self.servers, self.news.clone());
@@ -89,7 +92,7 @@ impl Node {
         world.kill(self.host);
     }
 
-    pub fn take_news(&self) -> News {
+    pub(super) fn take_news(&self) -> News {
         std::mem::take(&mut self.news.lock())
     }
 }

@@ -8,67 +8,95 @@ use std::sync::Arc;
 
 use api::Status;
 use api::objects::Objects;
-use harness::workloads::{Monitor, RunningPod};
+use node_sim::PodRef;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
-use simulation_tests::coverage::Coverage;
-use simulation_tests::driver::{PANIC, record_first_panic};
-use simulation_tests::trace::Trace;
-use simulation_tests::{Failure, HostId, World};
-use store::engine::Engine;
+use store::{Sizes, engine::Engine};
 use tokio::sync::oneshot;
 
-use crate::faults::Repair;
-use crate::limits::{CA_BYTES, CALL_MS, CONTAINERS_MS, FLUSH_MS, NODES, SAMPLE_MS};
-use crate::node::Node;
-use crate::server::{self, Server};
-use crate::{log, plan};
+use super::faults::Repair;
+use super::limits::{CA_BYTES, CALL_MS, CONTAINERS_MS, FLUSH_MS, SAMPLE_MS};
+use super::server::{self, Server};
+use super::{Coverage, Failure, HostId, Node, PANIC, Program, Trace, World, log, record_first_panic, system};
 
-/// The namespace of the driver's own pods, which the workloads do not know.
-pub const OWN_NAMESPACE: &str = "default";
+/// Receives facts that the API does not show. Its methods run on the clients' host.
+pub trait Observer {
+    /// A fault has started or ended.
+    fn disturbed(&self, has_started: bool);
+    /// These pods have running containers on a node.
+    fn running(&self, node: &str, pods: Vec<PodRef>);
+    /// Polled regularly. A failure ends the run.
+    fn failure(&self) -> Option<Failure>;
+}
 
+/// Simulated hosts. Time passes only during calls such as [`pass`](Self::pass).
 pub struct Cluster {
+    /// Processes, clocks and the network.
     pub world: World,
+    /// The control plane's machines.
     pub servers: Vec<Server>,
+    /// The worker machines.
     pub nodes: Vec<Node>,
+    /// Other processes, such as the controllers under test.
+    pub programs: Vec<Program>,
     /// The host of the workloads and of the driver's calls.
     pub clients: HostId,
     /// A client with all rights for each server.
     pub admins: Vec<Arc<dyn Objects>>,
-    /// Of the workloads, while they run.
-    pub monitor: Option<Monitor>,
+    /// Checks invariants while time passes.
+    pub observer: Option<Box<dyn Observer>>,
     /// The ends of the faults that are in force, by time and number.
-    pub repairs: BTreeMap<(u64, u64), Vec<Repair>>,
-    pub strikes: u64,
+    pub(super) repairs: BTreeMap<(u64, u64), Vec<Repair>>,
+    pub(super) strikes: u64,
+    /// The source of the driver's random choices.
     pub chance: StdRng,
+    /// The events so far.
     pub trace: Trace,
+    /// Counts of faults and other events.
     pub coverage: Coverage,
     loud: bool,
 }
 
 impl Cluster {
-    /// Starts servers and nodes. Nothing runs before the first step.
-    pub fn new(batch: u64, directory: &Path, loud: bool) -> anyhow::Result<Self> {
-        let (mut world, count) = (World::new(batch), plan::servers(batch));
+    /// Creates the machines of a new cluster, with their files in `directory`.
+    pub fn new(
+        seed: u64,
+        count: usize,
+        nodes: usize,
+        sizes: Sizes,
+        directory: &Path,
+        loud: bool,
+    ) -> Result<Self, Failure> {
+        let mut world = World::new(seed);
         make_keys(&directory.join("pki"))?;
-        let mut servers: Vec<_> = (0..count)
-            .map(|index| Server::new(&mut world, index, count, plan::sizes(batch), directory))
-            .collect();
-        let mut nodes: Vec<_> = (0..NODES).map(|index| Node::new(&mut world, index, count, None)).collect();
-        for server in &mut servers {
-            kontiki::operations::lineage::create(&server.options.data_dir)?;
-            server.start(&mut world);
+        let servers: Vec<_> =
+            (0..count).map(|index| Server::new(&mut world, index, count, sizes, directory)).collect();
+        let nodes = (0..nodes).map(|index| Node::new(&mut world, index, count, None)).collect();
+        for server in &servers {
+            operations::lineage::create(&server.options.data_dir).map_err(Failure::setup)?;
         }
-        nodes.iter_mut().for_each(|node| node.start(&mut world));
-        let mut cluster = Self::of(world, servers, nodes, batch, loud);
-        cluster.admins = cluster
-            .world
-            .enter(cluster.clients, || (0..count).map(|index| server::client([index])).collect());
-        Ok(cluster)
+        Ok(Self::of(world, servers, nodes, seed, loud))
+    }
+
+    /// Starts all servers and nodes.
+    pub fn start(&mut self) {
+        self.servers.iter_mut().for_each(|server| server.start(&mut self.world));
+        self.nodes.iter_mut().for_each(|node| node.start(&mut self.world));
+        let count = self.servers.len();
+        self.admins =
+            self.world.enter(self.clients, || (0..count).map(|index| server::client([index])).collect());
+    }
+
+    /// Derives all further randomness from this seed.
+    pub fn reseed(&mut self, seed: u64) {
+        system::seed(!seed);
+        rand::rng().reseed().expect("the simulated source never fails");
+        self.world.network().reseed(seed);
+        self.chance = StdRng::seed_from_u64(!seed);
     }
 
     /// Adds the host of the clients to these machines.
-    pub fn of(mut world: World, servers: Vec<Server>, nodes: Vec<Node>, batch: u64, loud: bool) -> Self {
+    pub fn of(mut world: World, servers: Vec<Server>, nodes: Vec<Node>, seed: u64, loud: bool) -> Self {
         record_first_panic();
         let clients = world.add(Ipv4Addr::new(10, 0, 2, 1).into());
         world.spawn(clients, || Box::pin(async {}));
@@ -78,20 +106,23 @@ impl Cluster {
             nodes,
             clients,
             admins: Vec::new(),
-            monitor: None,
+            programs: Vec::new(),
+            observer: None,
             repairs: BTreeMap::new(),
             strikes: 0,
-            chance: StdRng::seed_from_u64(batch),
+            chance: StdRng::seed_from_u64(seed),
             trace: Trace::new(loud),
             coverage: Coverage::default(),
             loud,
         }
     }
 
+    /// Simulated time since the cluster was created.
     pub fn now_ms(&self) -> u64 {
         self.world.now_ms()
     }
 
+    /// Adds an event to the trace.
     pub fn note(&mut self, event: fmt::Arguments<'_>) {
         self.trace.note(self.world.now_ms(), event);
     }
@@ -103,10 +134,9 @@ impl Cluster {
         }
     }
 
-    /// Tells the workloads something, if they run.
-    pub fn tell(&mut self, tell: impl FnOnce(&Monitor)) {
-        if let Some(monitor) = &self.monitor {
-            self.world.enter(self.clients, || tell(monitor));
+    pub(super) fn tell(&mut self, tell: impl FnOnce(&dyn Observer)) {
+        if let Some(observer) = self.observer.as_deref() {
+            self.world.enter(self.clients, || tell(observer));
         }
     }
 
@@ -190,14 +220,10 @@ impl Cluster {
         })
     }
 
-    /// Tells the workloads which containers really run on a node.
+    /// Tells the observer which containers really run on a node.
     fn report_containers(&mut self, index: usize) {
         let (name, running) = (self.nodes[index].name.clone(), self.nodes[index].machine.running());
-        let running = running.into_iter().filter(|pod| pod.namespace != OWN_NAMESPACE);
-        let pods: Vec<_> = running
-            .map(|pod| RunningPod { namespace: pod.namespace, name: pod.name, uid: pod.uid })
-            .collect();
-        self.tell(|monitor| monitor.running(&name, &pods));
+        self.tell(|observer| observer.running(&name, running));
     }
 
     fn step(&mut self) -> Result<(), Failure> {
@@ -238,15 +264,15 @@ impl Cluster {
         if self.now_ms().is_multiple_of(FLUSH_MS) {
             self.flush();
         }
-        let mut findings = Vec::new();
-        self.tell(|monitor| findings = monitor.findings());
-        findings.into_iter().next().map_or(Ok(()), |finding| Err(finding.into()))
+        let mut failure = None;
+        self.tell(|observer| failure = observer.failure());
+        failure.map_or(Ok(()), Err)
     }
 }
 
 /// The keys come from the cryptography's own source of randomness, and differ between runs of a seed. Their sizes must not.
-pub fn make_keys(directory: &Path) -> anyhow::Result<()> {
-    let ca = kontiki::operations::pki::Pki::open(directory)?.ca().to_owned();
-    anyhow::ensure!(ca.len() <= CA_BYTES, "the certificate has {} bytes", ca.len());
-    Ok(std::fs::write(directory.join("ca.crt"), format!("{ca:CA_BYTES$}"))?)
+pub fn make_keys(directory: &Path) -> Result<(), Failure> {
+    let ca = operations::pki::Pki::open(directory).map_err(Failure::setup)?.ca().to_owned();
+    assert!(ca.len() <= CA_BYTES, "the CA certificate has {} bytes", ca.len());
+    std::fs::write(directory.join("ca.crt"), format!("{ca:CA_BYTES$}")).map_err(Failure::setup)
 }

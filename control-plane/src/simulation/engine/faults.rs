@@ -4,17 +4,104 @@ use std::time::Duration;
 
 use raft::disk::Crash;
 use rand::Rng;
-use simulation_tests::HostId;
-use simulation_tests::network::Impairment;
 
-use crate::cluster::Cluster;
-use crate::plan::{Direction, Fault, Reach, Who};
+use super::HostId;
+use super::cluster::Cluster;
+use super::network::Impairment;
+
+/// A host, chosen when the fault strikes.
+#[derive(Clone, Copy, Debug)]
+pub enum Who {
+    /// The server with this index.
+    Server(usize),
+    /// The current Raft leader.
+    StoreLeader,
+    /// The node with this index.
+    Node(usize),
+    /// The [`Program`](super::Program) with this index.
+    Program(usize),
+}
+
+/// A fault of a host or of its links.
+#[derive(Clone, Copy, Debug)]
+pub enum Fault {
+    /// The process ends. A server's disk keeps all that was written, a node's containers run on.
+    Kill(Who),
+    /// The machine vanishes: what was not synced is lost, containers end, nobody is told.
+    PowerOff(Who),
+    /// All servers lose power.
+    Blackout,
+    /// The process is stopped, as by SIGSTOP.
+    Pause(Who),
+    /// Its links are cut: to the servers alone or to all hosts, in one direction or both.
+    Cut(Who, Reach, Direction),
+    /// The link to one server is cut.
+    CutLink(Who, usize, Direction),
+    /// All its packets are late by so many milliseconds.
+    Delay(Who, u64),
+    /// It loses so many percent of its packets.
+    Lose(Who, u32),
+    /// A write to its log takes so many milliseconds.
+    SlowDisk(Who, u64),
+    /// Writes to its log do not complete.
+    HungDisk(Who),
+    /// Its wall clock jumps by so many milliseconds, and back at the end.
+    Clock(Who, i64),
+}
+
+/// The hosts from which a host is cut off.
+#[derive(Clone, Copy, Debug)]
+pub enum Reach {
+    /// Only the servers.
+    Servers,
+    /// All other hosts.
+    All,
+}
+
+/// The packets that a cut affects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Direction {
+    /// Incoming packets.
+    In,
+    /// Outgoing packets.
+    Out,
+    /// All packets.
+    Both,
+}
+
+impl Fault {
+    /// Under which name it is counted.
+    pub fn name(self) -> String {
+        let (what, who) = match self {
+            Self::Blackout => return "fault: all servers lose power".to_owned(),
+            Self::Kill(who) => ("is killed", who),
+            Self::PowerOff(who) => ("loses power", who),
+            Self::Pause(who) => ("is paused", who),
+            Self::Cut(who, _, Direction::In | Direction::Out) => ("is cut off one way", who),
+            Self::Cut(who, Reach::Servers, Direction::Both) => ("is cut from the servers", who),
+            Self::Cut(who, Reach::All, Direction::Both) => ("is cut from all", who),
+            Self::CutLink(who, ..) => ("is cut from one server", who),
+            Self::Delay(who, _) => ("has slow links", who),
+            Self::Lose(who, _) => ("loses packets", who),
+            Self::SlowDisk(who, _) => ("has a slow disk", who),
+            Self::HungDisk(who) => ("has a hung disk", who),
+            Self::Clock(who, _) => ("has a wrong clock", who),
+        };
+        let host = match who {
+            Who::Server(_) | Who::StoreLeader => "server",
+            Who::Node(_) => "node",
+            Who::Program(_) => "program",
+        };
+        format!("fault: a {host} {what}")
+    }
+}
 
 /// What ends a part of a fault.
 #[derive(Clone, Copy, Debug)]
-pub enum Repair {
+pub(super) enum Repair {
     StartServer(usize),
     StartNode(usize),
+    StartProgram(usize),
     Resume(HostId),
     Link(HostId, HostId, Impairment),
     Disk(usize),
@@ -24,19 +111,26 @@ pub enum Repair {
 const CUT: Impairment = Impairment { cuts: 1, delay_ms: 0, loss_percent: 0 };
 
 impl Cluster {
-    /// Strikes, and plans the repair. A fault that finds nothing to strike is not counted.
-    pub fn strike(&mut self, fault: Fault, for_ms: u64) {
+    /// Injects a fault and schedules its repair. Returns false if it had no effect, for example on a host that is already down.
+    pub fn strike(&mut self, fault: Fault, for_ms: u64) -> bool {
         self.note(format_args!(
             "STRIKE {fault:?} for {for_ms} ms; the store's leader is {:?}",
             self.store_leader()
         ));
         let repairs = self.struck(fault).unwrap_or_default();
-        if !repairs.is_empty() {
+        let has_effect = !repairs.is_empty();
+        if has_effect {
             self.coverage.add(fault.name(), 1);
-            self.tell(|monitor| monitor.disturbed(true));
+            self.tell(|observer| observer.disturbed(true));
             self.strikes += 1;
             self.repairs.insert((self.now_ms() + for_ms, self.strikes), repairs);
         }
+        has_effect
+    }
+
+    /// Whether all faults have ended.
+    pub fn is_repaired(&self) -> bool {
+        self.repairs.is_empty()
     }
 
     /// Ends the faults that are due by a time.
@@ -45,7 +139,7 @@ impl Cluster {
             let ((_, number), repairs) = due.remove_entry();
             self.note(format_args!("REPAIR strike {number}: {:?}", repairs[0]));
             repairs.into_iter().for_each(|repair| self.repair(repair));
-            self.tell(|monitor| monitor.disturbed(false));
+            self.tell(|observer| observer.disturbed(false));
         }
     }
 
@@ -96,6 +190,7 @@ impl Cluster {
         match repair {
             Repair::StartServer(index) => self.servers[index].start(&mut self.world),
             Repair::StartNode(index) => self.nodes[index].start(&mut self.world),
+            Repair::StartProgram(index) => self.programs[index].start(&mut self.world),
             Repair::Resume(host) => self.world.resume(host),
             Repair::Link(from, to, by) => self.world.network().impair(from, to, |link| {
                 link.cuts -= by.cuts;
@@ -114,13 +209,14 @@ impl Cluster {
         match who {
             Who::Server(index) => Some(index),
             Who::StoreLeader => self.store_leader(),
-            Who::Node(_) => None,
+            Who::Node(_) | Who::Program(_) => None,
         }
     }
 
     fn host(&self, who: Who) -> Option<HostId> {
         match who {
             Who::Node(index) => Some(self.nodes[index].host),
+            Who::Program(index) => Some(self.programs[index].host),
             Who::Server(_) | Who::StoreLeader => Some(self.servers[self.server(who)?].host),
         }
     }
@@ -130,12 +226,20 @@ impl Cluster {
         match reach {
             Reach::Servers => servers.collect(),
             Reach::All => {
-                servers.chain(self.nodes.iter().map(|node| node.host)).chain([self.clients]).collect()
+                let programs = self.programs.iter().map(|program| program.host);
+                servers
+                    .chain(self.nodes.iter().map(|node| node.host))
+                    .chain([self.clients])
+                    .chain(programs)
+                    .collect()
             }
         }
     }
 
     fn kill(&mut self, who: Who, loses_power: bool) -> Option<Repair> {
+        if let Who::Program(index) = who {
+            return self.programs[index].kill(&mut self.world).then_some(Repair::StartProgram(index));
+        }
         if let Who::Node(index) = who {
             let node = Some(&mut self.nodes[index]).filter(|node| node.is_up)?;
             node.kill(&mut self.world);

@@ -7,7 +7,7 @@ use parking_lot::{Condvar, Mutex};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::time::Instant;
 
-use crate::ambient;
+use super::ambient;
 
 pub(crate) struct Process {
     runtime: Runtime,

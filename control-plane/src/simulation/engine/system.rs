@@ -1,14 +1,37 @@
-//! Stands in for the C library's clocks and randomness and counts memory, for all code of this program, whatever crate it is in.
+//! Replacements for the C library's clocks and randomness. Only a binary that invokes [`install!`](crate::simulation::install) uses them.
 
-#![expect(unsafe_code, reason = "functions of the C library, the allocator and fork cannot be had otherwise")]
+#![expect(unsafe_code, reason = "replaces functions of the C library, and forks")]
 
-use std::alloc::{GlobalAlloc, Layout};
+use std::ffi::c_void;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use nix::libc;
 use nix::unistd::ForkResult;
-use simulation_tests::ambient;
-use tikv_jemallocator::Jemalloc;
+
+use super::ambient;
+
+/// Lets simulations control time and randomness in this binary. Invoke it once in each test binary that runs one.
+///
+/// It defines the C functions `clock_gettime` and `getrandom`. Outside a simulation they call the kernel, so other tests are unaffected.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! __install_simulation {
+    () => {
+        const _: () = {
+            #[unsafe(no_mangle)]
+            unsafe extern "C" fn getrandom(buffer: *mut u8, length: usize, flags: u32) -> isize {
+                // SAFETY: both functions have the same contract.
+                unsafe { $crate::simulation::engine::system::getrandom(buffer, length, flags) }
+            }
+
+            #[unsafe(no_mangle)]
+            unsafe extern "C" fn clock_gettime(clock: i32, into: *mut ::std::ffi::c_void) -> i32 {
+                // SAFETY: both functions have the same contract.
+                unsafe { $crate::simulation::engine::system::clock_gettime(clock, into) }
+            }
+        };
+    };
+}
 
 /// The state of SplitMix64; zero while the kernel is asked.
 static RANDOM: AtomicU64 = AtomicU64::new(0);
@@ -20,13 +43,13 @@ pub fn seed(seed: u64) {
 }
 
 /// Copies this process. The simulation has one thread at work, and no other holds a lock.
-pub fn fork() -> nix::Result<ForkResult> {
-    // SAFETY: the main thread only waits for this one, and jemalloc has handlers for fork.
+pub(super) fn fork() -> nix::Result<ForkResult> {
+    // SAFETY: the other threads only wait for this one, and allocators have handlers for fork.
     unsafe { nix::unistd::fork() }
 }
 
 /// Ends a forked process without running what its parent has registered for the exit.
-pub fn exit() -> ! {
+pub(super) fn exit() -> ! {
     // SAFETY: it takes no pointer and does not return.
     unsafe { libc::_exit(0) }
 }
@@ -37,8 +60,12 @@ fn mix(state: u64) -> u64 {
     state ^ (state >> 31)
 }
 
-#[unsafe(no_mangle)]
-unsafe extern "C" fn getrandom(buffer: *mut u8, length: usize, flags: libc::c_uint) -> isize {
+/// Implements getrandom(2).
+///
+/// # Safety
+///
+/// `buffer` must be valid for writing `length` bytes.
+pub unsafe fn getrandom(buffer: *mut u8, length: usize, flags: libc::c_uint) -> isize {
     if RANDOM.load(Ordering::SeqCst) == 0 || length == 0 {
         // SAFETY: the caller vouches for the arguments.
         return unsafe { libc::syscall(libc::SYS_getrandom, buffer, length, flags) } as isize;
@@ -51,8 +78,13 @@ unsafe extern "C" fn getrandom(buffer: *mut u8, length: usize, flags: libc::c_ui
     length as isize
 }
 
-#[unsafe(no_mangle)]
-unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, into: *mut libc::timespec) -> libc::c_int {
+/// Implements clock_gettime(2).
+///
+/// # Safety
+///
+/// `into` must be valid for writing a `timespec`.
+pub unsafe fn clock_gettime(clock: libc::clockid_t, into: *mut c_void) -> libc::c_int {
+    let into = into.cast::<libc::timespec>();
     let simulated = match clock {
         libc::CLOCK_REALTIME => ambient::wall(),
         libc::CLOCK_MONOTONIC => ambient::monotonic(),
@@ -65,27 +97,4 @@ unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, into: *mut libc::time
     // SAFETY: the caller vouches for the pointer.
     unsafe { into.write(libc::timespec { tv_sec: time.as_secs() as _, tv_nsec: time.subsec_nanos() as _ }) };
     0
-}
-
-struct Counting;
-
-#[global_allocator]
-static ALLOCATOR: Counting = Counting;
-
-// SAFETY: every call is passed on as it is, and counting does not allocate.
-unsafe impl GlobalAlloc for Counting {
-    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        ambient::allocated(layout.size() as i64);
-        unsafe { Jemalloc.alloc(layout) }
-    }
-
-    unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
-        ambient::allocated(-(layout.size() as i64));
-        unsafe { Jemalloc.dealloc(pointer, layout) }
-    }
-
-    unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        ambient::allocated(size as i64 - layout.size() as i64);
-        unsafe { Jemalloc.realloc(pointer, layout, size) }
-    }
 }

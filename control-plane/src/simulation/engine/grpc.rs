@@ -9,7 +9,7 @@ use tonic::service::Routes;
 use tonic::transport::server::Connected;
 use tonic::transport::{Channel, Endpoint, Error, Server};
 
-use crate::network::{Listener, Stream};
+use super::network::{Listener, Stream};
 
 /// Makes a channel to `http://ADDRESS:PORT` that connects when it is first used.
 pub fn dial(endpoint: Endpoint) -> Channel {

@@ -4,10 +4,10 @@ use std::net::IpAddr;
 
 use futures::future::BoxFuture;
 
-use crate::ambient;
-use crate::limits::IDLE_MS;
-use crate::network::Network;
-use crate::process::Process;
+use super::ambient;
+use super::limits::IDLE_MS;
+use super::network::Network;
+use super::process::Process;
 
 /// A host of a [`World`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -131,6 +131,7 @@ impl World {
     /// Lets one millisecond pass. `running` is told which host runs next.
     pub fn step(&mut self, mut running: impl FnMut(HostId)) {
         self.now_ms += 1;
+        ambient::set_time(self.now_ms, 0);
         self.network.advance(self.now_ms, &mut self.has_input);
         for id in (0..self.hosts.len()).map(HostId) {
             let host = &self.hosts[id.0];

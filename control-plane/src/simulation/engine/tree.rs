@@ -15,6 +15,7 @@ enum Entry {
 }
 
 impl Tree {
+    /// Copies everything below `root`.
     pub fn read(root: &Path) -> io::Result<Self> {
         let (mut entries, mut pending) = (Vec::new(), vec![PathBuf::new()]);
         while let Some(directory) = pending.pop() {

@@ -15,9 +15,9 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use crate::HostId;
-use crate::ambient::measured;
-use crate::limits::{LATENCY_MS, RETRANSMISSION_MS};
+use super::HostId;
+use super::ambient::measured;
+use super::limits::{LATENCY_MS, RETRANSMISSION_MS};
 
 thread_local! {
     /// The network, and the host that runs.

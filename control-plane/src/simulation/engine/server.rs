@@ -7,37 +7,50 @@ use std::sync::Arc;
 use api::objects::Objects;
 use apiserver::Transport;
 use client::grpc::Remote;
-use futures::future::BoxFuture;
-use kontiki::operations::backup;
-use kontiki::{Builder, ControlPlane, Host, Options, Peer};
+use futures::{FutureExt as _, future::BoxFuture};
+use operations::backup;
 use parking_lot::Mutex;
 use raft::disk::SimDisk;
 use registry::Caller;
-use simulation_tests::network::{Listener, Stream};
-use simulation_tests::{HostId, World, grpc};
 use store::Sizes;
 use store::engine::memory::MemoryEngine;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use crate::node;
+use super::network::{Listener, Stream};
+use super::{HostId, Journal, World, grpc, node};
+use crate::{Builder, ControlPlane, Error, Host, Options, Peer};
 
-pub const API_PORT: u16 = 6443;
-pub const PEER_PORT: u16 = 2380;
+/// The port of the Kubernetes API.
+pub const API_PORT: u16 = api::listeners::API_SERVER.port;
+/// The port of Raft.
+pub const PEER_PORT: u16 = api::listeners::STORE_PEERS.port;
+
+/// Customizes a server.
+pub type Configure = Arc<dyn Fn(Builder) -> Builder + Send + Sync>;
 
 /// A server's machine.
 pub struct Server {
+    /// Its host in the [`World`].
     pub host: HostId,
+    /// Its member name.
     pub name: String,
     /// Holds the Raft log, and knows what was synced.
     pub disk: SimDisk,
     /// Holds the state. A crash keeps what was flushed, and a prefix of the rest.
     pub engine: MemoryEngine,
+    /// Whether its process exists.
     pub is_up: bool,
     /// Whether it may stop by itself, as it must on a wrong disk.
     pub may_end: bool,
+    /// The options of the next start.
     pub options: Options,
+    /// Enables backups at the next start.
     pub backup_options: Option<backup::Options>,
+    /// Applied to the builder at each start.
+    pub configure: Vec<Configure>,
+    /// Where the server records the changes of its store once it is ready.
+    pub(crate) journal: Option<Journal>,
     sizes: Sizes,
     life: Arc<Mutex<Life>>,
 }
@@ -48,14 +61,17 @@ struct Life {
     backups: Option<Arc<backup::service::Service>>,
     /// Whether a node has connected.
     has_nodes: bool,
+    is_recording: bool,
     /// Why the control plane ended by itself.
     ended: Option<String>,
 }
 
+/// The name and peer URL of the server with this index.
 pub fn peer(index: usize) -> Peer {
     Peer { name: format!("server-{index}"), url: format!("http://{}:{PEER_PORT}", address(index)) }
 }
 
+/// The IP address of the server with this index.
 pub fn address(index: usize) -> IpAddr {
     Ipv4Addr::new(10, 0, 0, 1 + index as u8).into()
 }
@@ -71,13 +87,15 @@ impl Server {
     /// One of `count` founders, not started yet. The keys of the cluster are in `pki` below `directory`.
     pub fn new(world: &mut World, index: usize, count: usize, sizes: Sizes, directory: &Path) -> Self {
         let name = peer(index).name;
-        let mut options = Options::default();
-        options.name = name.clone();
-        options.pki_dir = Some(directory.join("pki"));
-        options.listen = SocketAddr::new(address(index), API_PORT);
-        options.advertise = address(index);
-        options.peers = if count == 1 { Vec::new() } else { (0..count).map(peer).collect() };
-        options.data_dir = directory.join(&name);
+        let mut options = Options {
+            name: name.clone(),
+            pki_dir: Some(directory.join("pki")),
+            listen: SocketAddr::new(address(index), API_PORT),
+            advertise: address(index),
+            peers: if count == 1 { Vec::new() } else { (0..count).map(peer).collect() },
+            data_dir: directory.join(&name),
+            ..Options::default()
+        };
         // The audit log has a thread of its own.
         options.audit.log_path = Some("".into());
         let (disk, engine, life) = (SimDisk::default(), MemoryEngine::new(), Arc::default());
@@ -90,11 +108,14 @@ impl Server {
             may_end: false,
             options,
             backup_options: None,
+            configure: Vec::new(),
+            journal: None,
             sizes,
             life,
         }
     }
 
+    /// Starts the control plane from the current disks.
     pub fn start(&mut self, world: &mut World) {
         self.is_up = true;
         let raft = raft::Environment {
@@ -116,49 +137,60 @@ impl Server {
         }
         let builder = ControlPlane::builder().options(self.options.clone()).host(Host { store, connect });
         let builder = self.backup_options.clone().into_iter().fold(builder, Builder::backups);
-        let life = self.life.clone();
+        let builder = self.configure.iter().fold(builder, |builder, configure| configure(builder));
+        let (life, journal) = (self.life.clone(), self.journal.clone());
         world.spawn(self.host, || {
             Box::pin(async move {
-                let ended = serve(builder, &life).await;
-                life.lock().ended = Some(format!("{ended:?}"));
+                let ended = serve(builder, &life, journal).await;
+                life.lock().ended =
+                    Some(ended.map_or_else(|why| client::error::chain(&why), |()| "no error".to_owned()));
             })
         });
     }
 
+    /// Kills the process.
     pub fn kill(&mut self, world: &mut World) {
         self.is_up = false;
         world.enter(self.host, || drop(std::mem::take(&mut *self.life.lock())));
         world.kill(self.host);
     }
 
+    /// The store member, while the server runs.
     pub fn store(&self) -> Option<store::Handle> {
         self.life.lock().store.clone()
     }
 
+    /// The backup service, while the server runs.
     pub fn backups(&self) -> Option<Arc<backup::service::Service>> {
         self.life.lock().backups.clone()
     }
 
+    pub(crate) fn is_recording(&self) -> bool {
+        self.life.lock().is_recording
+    }
+
+    /// Whether a node has connected since the last start.
     pub fn has_nodes(&self) -> bool {
         self.life.lock().has_nodes
     }
 
+    /// Why the server exited, unless it was killed.
     pub fn ended(&self) -> Option<String> {
         self.life.lock().ended.clone()
     }
 }
 
-async fn serve(builder: Builder, life: &Arc<Mutex<Life>>) -> anyhow::Result<()> {
+async fn serve(builder: Builder, life: &Arc<Mutex<Life>>, journal: Option<Journal>) -> Result<(), Error> {
     let control_plane = builder.spawn().await?;
     life.lock().backups = control_plane.backups();
     life.lock().store = control_plane.store();
     let (api, routes) = (control_plane.api(), control_plane.peer_routes().unwrap_or_default());
-    let life = life.clone();
+    let shared = life.clone();
     let clients = async move {
         let listener = Listener::bind(API_PORT);
         loop {
             let (stream, from) = listener.accept().await;
-            life.lock().has_nodes |= node::name_at(from).is_some();
+            shared.lock().has_nodes |= node::name_at(from).is_some();
             api.serve_connection(Box::new(stream), SocketAddr::new(from, 0), caller(from));
         }
     };
@@ -166,7 +198,13 @@ async fn serve(builder: Builder, life: &Arc<Mutex<Life>>) -> anyhow::Result<()> 
     let mut listeners = JoinSet::new();
     listeners.spawn(clients);
     listeners.spawn(grpc::serve(Listener::bind(PEER_PORT), routes));
-    Ok(control_plane.run(CancellationToken::new()).await?)
+    if let Some((journal, store)) = journal.zip(control_plane.store())
+        && control_plane.ready().await.is_ok()
+    {
+        life.lock().is_recording = true;
+        listeners.spawn(journal.record(store).map(Ok));
+    }
+    control_plane.run(CancellationToken::new()).await
 }
 
 /// Stands in for the client certificate.
@@ -178,6 +216,7 @@ fn caller(from: IpAddr) -> Caller {
     Caller { user, groups: vec![group.to_owned()], ..Caller::default() }
 }
 
+/// Opens a simulated connection from the current host.
 pub fn connect(address: SocketAddr) -> BoxFuture<'static, std::io::Result<Box<dyn Transport>>> {
     Box::pin(async move { Ok(Box::new(Stream::connect(address).await?) as Box<dyn Transport>) })
 }

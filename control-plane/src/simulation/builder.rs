@@ -1,0 +1,196 @@
+//! Describes a simulation.
+
+use std::{fmt::Display, ops::Range, sync::Arc, time::Duration};
+
+use client::Plugin;
+use futures::{FutureExt as _, TryFutureExt as _, future::BoxFuture};
+
+use super::{
+    Faults, Report, State,
+    engine::{Failure, limits::NODES_MAX, server::Configure},
+    limits::{PATIENCE, PLUGIN_REPLICAS},
+    search, worker,
+};
+use crate::{Builder, Crd, limits::CLUSTER_SERVERS_MAX};
+
+pub(super) type Check = Box<dyn Fn(&State) -> Result<(), Failure> + Send + Sync>;
+pub(super) type Task<T> = Arc<dyn Fn(kube::Client) -> BoxFuture<'static, T> + Send + Sync>;
+pub(super) type Workload = Task<Result<(), Failure>>;
+
+#[derive(Clone)]
+pub(super) enum Controller {
+    Plugin(Arc<dyn Fn() -> Arc<dyn Plugin> + Send + Sync>),
+    Kube(Task<()>),
+}
+
+/// A cluster, controllers, faults and checks. See the [module](super) for an example.
+#[must_use = "a simulation starts with `run`"]
+pub struct Simulation {
+    pub(super) servers: usize,
+    pub(super) nodes: usize,
+    pub(super) configure: Vec<Configure>,
+    /// One entry for each process, with its name.
+    pub(super) controllers: Vec<(String, Controller)>,
+    pub(super) faults: Faults,
+    pub(super) always: Vec<Check>,
+    pub(super) eventually: Vec<Check>,
+    pub(super) patience: Duration,
+    pub(super) seeds: Range<u64>,
+}
+
+impl Default for Simulation {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl Simulation {
+    /// Three servers, no nodes, all faults and the seeds `0..20`.
+    pub fn new() -> Self {
+        Self {
+            servers: 3,
+            nodes: 0,
+            configure: Vec::new(),
+            controllers: Vec::new(),
+            faults: Faults::all(),
+            always: Vec::new(),
+            eventually: Vec::new(),
+            patience: PATIENCE,
+            seeds: 0..20,
+        }
+    }
+
+    /// Sets the number of servers.
+    pub fn servers(self, servers: usize) -> Self {
+        Self { servers, ..self }
+    }
+
+    /// Sets the number of simulated nodes.
+    pub fn nodes(self, nodes: usize) -> Self {
+        Self { nodes, ..self }
+    }
+
+    /// Customizes every server, for example with an admission plugin or [`Builder::without_controllers`].
+    pub fn configure(mut self, configure: impl Fn(Builder) -> Builder + Send + Sync + 'static) -> Self {
+        self.configure.push(Arc::new(configure));
+        self
+    }
+
+    /// Installs a CustomResourceDefinition, as [`Builder::crd`] does.
+    pub fn crd(self, crd: impl Into<Crd>) -> Self {
+        let crd: Crd = crd.into();
+        self.configure(move |builder| builder.crd(crd.clone()))
+    }
+
+    /// Runs a plugin in two processes, with its declared permissions and leader election. `new` is called at each process start.
+    pub fn plugin<P: Plugin>(mut self, new: impl Fn() -> P + Send + Sync + 'static) -> Self {
+        let name = new().name().to_owned();
+        let plugin = Controller::Plugin(Arc::new(move || Arc::new(new()) as Arc<dyn Plugin>));
+        self.controllers
+            .extend((0..PLUGIN_REPLICAS).map(|index| (format!("{name}-{index}"), plugin.clone())));
+        self
+    }
+
+    /// Runs a kube-rs controller in one process, as an administrator. `main` is called at each process start, and must not return.
+    pub fn controller<F>(
+        mut self,
+        name: &str,
+        main: impl Fn(kube::Client) -> F + Send + Sync + 'static,
+    ) -> Self
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        self.controllers
+            .push((name.to_owned(), Controller::Kube(Arc::new(move |client| main(client).boxed()))));
+        self
+    }
+
+    /// Selects the faults.
+    pub fn faults(self, faults: Faults) -> Self {
+        Self { faults, ..self }
+    }
+
+    /// Adds a check that must hold after every committed write.
+    pub fn always<E: Display + 'static>(
+        mut self,
+        name: &str,
+        check: impl Fn(&State) -> Result<(), E> + Send + Sync + 'static,
+    ) -> Self {
+        self.always.push(named(name, check));
+        self
+    }
+
+    /// Adds a check that must become true, and stay true for five seconds, after the workload and all faults have ended.
+    pub fn eventually<E: Display + 'static>(
+        mut self,
+        name: &str,
+        check: impl Fn(&State) -> Result<(), E> + Send + Sync + 'static,
+    ) -> Self {
+        self.eventually.push(named(name, check));
+        self
+    }
+
+    /// Sets how much virtual time may pass without faults until the workload writes again or returns, and then until the
+    /// [`eventually`](Self::eventually) checks hold. The default is two minutes.
+    pub fn patience(self, patience: Duration) -> Self {
+        Self { patience, ..self }
+    }
+
+    /// Selects the seeds. The environment variable `KONTIKI_SEED` overrides them with one seed (`7`) or a range (`0..500`).
+    pub fn seeds(self, seeds: Range<u64>) -> Self {
+        Self { seeds, ..self }
+    }
+
+    /// Runs the workload once for each seed. It acts as the cluster's user, and its requests wait while a server has a fault.
+    ///
+    /// Call this on the thread of a `#[test]`. The test is executed again in a child process, up to this call.
+    ///
+    /// # Panics
+    ///
+    /// Panics with the [`Report`] of the first failure.
+    #[track_caller]
+    pub fn run<F, E>(self, workload: impl Fn(kube::Client) -> F + Send + Sync + 'static)
+    where
+        F: Future<Output = Result<(), E>> + Send + 'static,
+        E: Display + 'static,
+    {
+        if let Err(report) = self.try_run(workload) {
+            panic!("{report}");
+        }
+    }
+
+    /// Like [`run`](Self::run), but returns the failure.
+    pub fn try_run<F, E>(
+        self,
+        workload: impl Fn(kube::Client) -> F + Send + Sync + 'static,
+    ) -> Result<(), Report>
+    where
+        F: Future<Output = Result<(), E>> + Send + 'static,
+        E: Display + 'static,
+    {
+        self.start(Arc::new(move |client| {
+            workload(client).map_err(|why| Failure::new("workload", format!("{why:#}"))).boxed()
+        }))
+    }
+
+    fn start(mut self, workload: Workload) -> Result<(), Report> {
+        self.seeds = worker::requested_seeds()?.unwrap_or(self.seeds);
+        if !(1..=CLUSTER_SERVERS_MAX).contains(&self.servers) || self.nodes > NODES_MAX {
+            let why =
+                format!("a simulation has 1 to {CLUSTER_SERVERS_MAX} servers and at most {NODES_MAX} nodes");
+            return Err(Failure::setup(why).into());
+        }
+        if self.seeds.is_empty() || (self.always.is_empty() && self.eventually.is_empty()) {
+            return Err(Failure::setup("a simulation needs at least one seed and one check").into());
+        }
+        worker::run(|| search::search(self, workload))
+    }
+}
+
+fn named<E: Display + 'static>(
+    name: &str,
+    check: impl Fn(&State) -> Result<(), E> + Send + Sync + 'static,
+) -> Check {
+    let name = name.to_owned();
+    Box::new(move |state: &State| check(state).map_err(|why| Failure::new(&name, format!("{why:#}"))))
+}

@@ -1,0 +1,99 @@
+//! Recognizes the verb and the resource of a REST or gRPC request.
+
+use http::request::Parts;
+use proto::objects as wire;
+
+const GRPC_PREFIX: &str = "/kontiki.objects.v1.Objects/";
+
+pub(super) struct Call {
+    pub(super) verb: String,
+    pub(super) resource: String,
+    pub(super) name: String,
+}
+
+/// The fields with which all gRPC requests for objects begin.
+#[derive(Clone, PartialEq, prost::Message)]
+struct Head {
+    #[prost(message, optional, tag = "1")]
+    resource: Option<wire::Resource>,
+    #[prost(string, tag = "3")]
+    name: String,
+}
+
+impl Call {
+    pub(super) fn of(request: &Parts, body: &[u8]) -> Self {
+        match grpc_method(request) {
+            Some(method) => Self::grpc(method, body),
+            None => Self::rest(request),
+        }
+    }
+
+    /// Leader election, Events and access reviews would otherwise attract most faults.
+    pub(super) fn is_housekeeping(&self) -> bool {
+        matches!(self.resource.as_str(), "leases" | "events")
+            || ["accessreviews", "rulesreviews"].iter().any(|suffix| self.resource.ends_with(suffix))
+    }
+
+    pub(super) fn is_write(&self) -> bool {
+        matches!(self.verb.as_str(), "create" | "update" | "patch" | "delete" | "deletecollection" | "batch")
+    }
+
+    pub(super) fn operation(&self) -> String {
+        format!("{} {}", self.verb, self.resource)
+    }
+
+    fn grpc(method: &str, body: &[u8]) -> Self {
+        let head = if method == "Batch" { first_of_batch(body) } else { decode::<Head>(body) };
+        let Head { resource, name } = head.unwrap_or_default();
+        Self { verb: method.to_lowercase(), resource: resource.unwrap_or_default().resource, name }
+    }
+
+    fn rest(request: &Parts) -> Self {
+        let segments: Vec<&str> = request.uri.path().split('/').collect();
+        let (resource, rest) = match segments.as_slice() {
+            ["", "api", _, "namespaces", _, resource, rest @ ..]
+            | ["", "apis", _, _, "namespaces", _, resource, rest @ ..]
+            | ["", "api", _, resource, rest @ ..]
+            | ["", "apis", _, _, resource, rest @ ..] => (*resource, rest.join("/")),
+            _ => (request.uri.path(), String::new()),
+        };
+        let verb = match request.method.as_str() {
+            "POST" => "create",
+            "PUT" => "update",
+            "PATCH" => "patch",
+            "DELETE" => "delete",
+            _ if request.uri.query().is_some_and(|query| query.contains("watch=true")) => "watch",
+            _ if rest.is_empty() => "list",
+            _ => "get",
+        };
+        Self { verb: verb.to_owned(), resource: resource.to_owned(), name: rest }
+    }
+}
+
+pub(super) fn grpc_method(request: &Parts) -> Option<&str> {
+    request.uri.path().strip_prefix(GRPC_PREFIX)
+}
+
+/// The resource for which a frame of a gRPC watch stream starts a watch.
+pub(super) fn watched_resource(frame: &[u8]) -> Option<String> {
+    match decode::<wire::WatchRequest>(frame)?.action? {
+        wire::watch_request::Action::Start(start) => Some(start.resource?.resource),
+        wire::watch_request::Action::Stop(_) => None,
+    }
+}
+
+fn first_of_batch(body: &[u8]) -> Option<Head> {
+    let (resource, name) = match decode::<wire::BatchRequest>(body)?.writes.into_iter().next()?.request? {
+        wire::write::Request::Create(write) => (write.resource, write.name),
+        wire::write::Request::Update(write) => (write.resource, write.name),
+        wire::write::Request::Patch(write) => (write.resource, write.name),
+        wire::write::Request::Delete(write) => (write.resource, write.name),
+    };
+    Some(Head { resource, name })
+}
+
+/// Decodes the first message, which follows a compression flag and its length.
+fn decode<M: prost::Message + Default>(frame: &[u8]) -> Option<M> {
+    let (length, rest) = frame.get(1..)?.split_first_chunk::<4>()?;
+    M::decode(rest.get(..u32::from_be_bytes(*length) as usize)?).ok()
+}

@@ -1,0 +1,111 @@
+//! Makes a run independent of what ran before it: a cluster boots once on a new thread, and each run is a fork of that process.
+
+use std::{
+    fs,
+    io::{self, Write as _},
+    panic::{AssertUnwindSafe, catch_unwind},
+    path::{Path, PathBuf},
+};
+
+use nix::{
+    sys::{
+        signal::Signal,
+        wait::{WaitStatus, waitpid},
+    },
+    unistd::{ForkResult, alarm},
+};
+use operations::files::free_bytes;
+use rand::{TryRngCore as _, rngs::OsRng};
+use serde::{Serialize, de::DeserializeOwned};
+
+use super::{
+    Cluster, Failure, Tree,
+    limits::{FREE_BYTES_MIN, HANG_S, STACK_BYTES},
+    system,
+};
+
+/// Seeds the randomness of the whole process, and calls `simulate` with a temporary directory. No other thread may be active.
+///
+/// It runs on a new thread, because thread-local state of libraries must not be older than the seed.
+/// `simulate` cannot borrow from the caller: after a fork, glibc gives the stacks of all other threads to new threads.
+pub fn isolate<T: Send>(seed: u64, simulate: impl FnOnce(&Path) -> T + Send + 'static) -> Result<T, Failure> {
+    // Syncing files to memory costs nothing.
+    let directory = tempfile::tempdir_in("/dev/shm").ok();
+    let directory = directory.filter(|one| free_bytes(one.path()).is_ok_and(|free| free >= FREE_BYTES_MIN));
+    let directory = directory.map_or_else(tempfile::tempdir, Ok).map_err(Failure::setup)?;
+    let [first, second] = [seed; 2].map(|seed| {
+        system::seed(seed);
+        OsRng.try_next_u64().ok()
+    });
+    if first != second {
+        return Err(Failure::setup("add `kontiki::simulation::install!();` to this test binary"));
+    }
+    system::seed(seed);
+    // This fails if ahash has been used already. Runs then still agree within this process.
+    _ = ahash::random_state::set_random_source(HasherSeeds);
+    alarm::set(HANG_S);
+    let outcome = std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().stack_size(STACK_BYTES);
+        let thread = thread.spawn_scoped(scope, || simulate(directory.path())).map_err(Failure::setup)?;
+        thread.join().map_err(|_| Failure::panicked())
+    });
+    alarm::cancel();
+    outcome
+}
+
+/// The caches of kube-rs use ahash, whose default seeds depend on memory addresses.
+struct HasherSeeds;
+
+impl ahash::random_state::RandomSource for HasherSeeds {
+    fn gen_hasher_seed(&self) -> usize {
+        0
+    }
+}
+
+/// The state from which each run starts.
+pub struct Checkpoint {
+    directory: PathBuf,
+    files: Tree,
+}
+
+impl Checkpoint {
+    /// Saves the files of a booted cluster. Call it within [`isolate`].
+    pub fn new(cluster: &Cluster, directory: &Path) -> Result<Self, Failure> {
+        if cluster.world.has_used_threads() {
+            return Err(Failure::setup("a host called `spawn_blocking` while booting, and cannot be forked"));
+        }
+        // The thread of a killed host may still be exiting, and must not hold a lock during a fork.
+        let is_blocking =
+            |task: fs::DirEntry| fs::read(task.path().join("comm")).is_ok_and(|name| name == b"blocking\n");
+        while fs::read_dir("/proc/self/task").into_iter().flatten().flatten().any(is_blocking) {
+            std::thread::yield_now();
+        }
+        alarm::cancel();
+        Ok(Self { directory: directory.to_owned(), files: Tree::read(directory).map_err(Failure::setup)? })
+    }
+
+    /// Calls `run` in a copy of this process and returns its result. Its changes to memory are discarded.
+    pub fn fork<T: Serialize + DeserializeOwned>(&self, run: impl FnOnce() -> T) -> Result<T, Failure> {
+        // New files are free of the locks that this process holds on the old ones.
+        self.files.write(&self.directory).map_err(Failure::setup)?;
+        let (reader, mut writer) = io::pipe().map_err(Failure::setup)?;
+        let ForkResult::Parent { child } = system::fork().map_err(Failure::setup)? else {
+            alarm::set(HANG_S);
+            let outcome = catch_unwind(AssertUnwindSafe(run)).map_err(|_| Failure::panicked());
+            _ = serde_json::to_vec(&outcome).map(|json| writer.write_all(&json));
+            system::exit();
+        };
+        drop(writer);
+        let json = io::read_to_string(reader).map_err(Failure::setup)?;
+        match waitpid(child, None).map_err(Failure::setup)? {
+            WaitStatus::Exited(_, 0) => {
+                serde_json::from_str(&json).map_err(|why| Failure::new("crash", why))?
+            }
+            WaitStatus::Signaled(_, Signal::SIGALRM, _) => Err(Failure::new(
+                "hang",
+                format!("no result after {HANG_S} s of real time; a task may block or spin"),
+            )),
+            status => Err(Failure::new("crash", format!("{status:?}"))),
+        }
+    }
+}

@@ -1,0 +1,29 @@
+//! Logs with the simulated time and host.
+
+use std::cell::Cell;
+use std::fmt;
+
+use tracing_subscriber::EnvFilter;
+use tracing_subscriber::fmt::format::Writer;
+
+use super::{HostId, ambient};
+
+thread_local! {
+    static RUNNING: Cell<Option<HostId>> = const { Cell::new(None) };
+}
+
+/// Prints from now on what `RUST_LOG` asks for; by default all but the details of Raft.
+pub fn start() {
+    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("info,openraft=off"));
+    let prefix: fn(&mut Writer<'_>) -> fmt::Result = |line| {
+        let now_ms = ambient::monotonic().unwrap_or_default().as_millis();
+        write!(line, "{now_ms:>6} {}", RUNNING.get().map(|host| format!("{host:?}")).unwrap_or_default())
+    };
+    // The test may have installed its own subscriber.
+    _ = tracing_subscriber::fmt().with_env_filter(filter).with_ansi(false).with_timer(prefix).try_init();
+}
+
+/// Notes which host runs.
+pub fn running(host: HostId) {
+    RUNNING.set(Some(host));
+}

@@ -1,0 +1,40 @@
+//! A client process on its own host.
+
+use std::net::Ipv4Addr;
+
+use futures::future::BoxFuture;
+
+use super::{HostId, World};
+
+/// A process on its own host, which faults can kill and restart.
+pub struct Program {
+    /// Its host in the [`World`].
+    pub host: HostId,
+    main: Box<dyn Fn() -> BoxFuture<'static, ()>>,
+    is_up: bool,
+}
+
+impl Program {
+    /// Adds a host and starts `main` on it. Each program needs a different index.
+    pub fn spawn(
+        world: &mut World,
+        index: usize,
+        main: impl Fn() -> BoxFuture<'static, ()> + 'static,
+    ) -> Self {
+        let address = Ipv4Addr::from_bits(Ipv4Addr::new(10, 0, 3, 1).to_bits() + index as u32);
+        let mut program = Self { host: world.add(address.into()), main: Box::new(main), is_up: false };
+        program.start(world);
+        program
+    }
+
+    pub(super) fn start(&mut self, world: &mut World) {
+        self.is_up = true;
+        world.spawn(self.host, &self.main);
+    }
+
+    /// Returns whether the process existed.
+    pub(super) fn kill(&mut self, world: &mut World) -> bool {
+        world.kill(self.host);
+        std::mem::take(&mut self.is_up)
+    }
+}

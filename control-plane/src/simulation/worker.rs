@@ -1,0 +1,101 @@
+//! Runs a simulation in a child process, because seeding and forking are unsafe while other tests run on other threads.
+//!
+//! The child executes only the calling test. A file gives it the results of that test's earlier simulations, and receives its own.
+
+use std::{
+    cell::RefCell,
+    env, fs, io,
+    ops::Range,
+    path::Path,
+    process::{Command, Stdio},
+};
+
+use nix::sys::{prctl::set_pdeathsig, signal::Signal};
+
+use super::{Report, engine::Failure};
+
+const SEED: &str = "KONTIKI_SEED";
+const RESULTS_FILE: &str = "KONTIKI_SIMULATION_RESULTS";
+
+type Verdict = Result<(), Report>;
+
+thread_local! {
+    /// The results of the current test's simulations so far.
+    static RESULTS: RefCell<Vec<Verdict>> = const { RefCell::new(Vec::new()) };
+}
+
+pub(super) fn run(simulate: impl FnOnce() -> Verdict) -> Verdict {
+    let mut results = RESULTS.take();
+    let verdict = match env::var_os(RESULTS_FILE) {
+        Some(file) => in_child(Path::new(&file), results.len(), simulate),
+        None => in_parent(&results),
+    };
+    let verdict = verdict.unwrap_or_else(|why| Err(Failure::setup(why).into()));
+    results.push(verdict.clone());
+    RESULTS.set(results);
+    verdict.map_err(|report| Report { replay: report.seed.map(replay_command), ..report })
+}
+
+/// Whether the user selected seeds by hand, and so wants to see progress and output.
+pub(super) fn is_verbose() -> bool {
+    env::var_os(SEED).is_some()
+}
+
+pub(super) fn requested_seeds() -> Result<Option<Range<u64>>, Failure> {
+    let Ok(text) = env::var(SEED) else { return Ok(None) };
+    let seeds = match text.split_once("..") {
+        Some((start, end)) => start.parse::<u64>().and_then(|start| Ok(start..end.parse()?)),
+        None => text.parse::<u64>().map(|seed| seed..seed.saturating_add(1)),
+    };
+    seeds.map(Some).map_err(|why| Failure::setup(format!("{SEED}={text}: {why}")))
+}
+
+fn in_parent(earlier: &[Verdict]) -> io::Result<Verdict> {
+    let directory = tempfile::tempdir()?;
+    let file = directory.path().join("results.json");
+    fs::write(&file, serde_json::to_vec(earlier)?)?;
+    let mut command = Command::new(env::current_exe()?);
+    match test_name() {
+        Some(name) => {
+            command.args(["--exact", name.as_str(), "--include-ignored", "--nocapture", "--test-threads=1"])
+        }
+        None => command.args(env::args_os().skip(1)),
+    };
+    let output = if is_verbose() { Stdio::inherit() } else { Stdio::null() };
+    let status = command.env(RESULTS_FILE, &file).stdout(output).status()?;
+    read(&file)?.into_iter().nth(earlier.len()).ok_or_else(|| {
+        io::Error::other(format!(
+            "the child process gave no result ({status}); call `run` on the test's own thread"
+        ))
+    })
+}
+
+fn in_child(file: &Path, index: usize, simulate: impl FnOnce() -> Verdict) -> io::Result<Verdict> {
+    let mut results = read(file)?;
+    if index < results.len() {
+        return Ok(results.swap_remove(index));
+    }
+    set_pdeathsig(Signal::SIGKILL)?;
+    results.push(simulate());
+    fs::write(file, serde_json::to_vec(&results)?)?;
+    std::process::exit(0)
+}
+
+fn read(file: &Path) -> io::Result<Vec<Verdict>> {
+    Ok(serde_json::from_slice(&fs::read(file)?)?)
+}
+
+/// The test harness names each thread after its test.
+fn test_name() -> Option<String> {
+    let thread = std::thread::current();
+    let name = thread.name().unwrap_or("<unnamed>");
+    (name != "main").then(|| name.to_owned())
+}
+
+fn replay_command(seed: u64) -> String {
+    let package = env::var("CARGO_PKG_NAME").map(|name| format!(" -p {name}")).unwrap_or_default();
+    match test_name() {
+        Some(name) => format!("{SEED}={seed} cargo test{package} -- --include-ignored --exact {name}"),
+        None => format!("{SEED}={seed} {}", env::args().collect::<Vec<_>>().join(" ")),
+    }
+}
