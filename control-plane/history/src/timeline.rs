@@ -6,7 +6,7 @@ use api::{GroupResource, Reason, Status, meta};
 use apiserver::endpoint::{Access, Call};
 use jiff::Timestamp;
 use registry::{
-    Catalog, Registry,
+    Catalog, Encoded, Registry,
     past::{self, Change, Changes, Moment, Point},
 };
 use serde_json::Value;
@@ -41,8 +41,8 @@ pub struct Write {
 
 impl Write {
     pub fn new(change: Change) -> Self {
-        let before = change.before.as_ref().and_then(|json| serde_json::from_slice(json).ok());
-        let after = change.after.as_ref().and_then(|json| serde_json::from_slice(json).ok());
+        let before = change.before.clone().and_then(|json| Encoded::unstored(json).tree().ok());
+        let after = change.after.clone().and_then(|json| Encoded::unstored(json).tree().ok());
         Self { change, before, after }
     }
 
@@ -406,6 +406,27 @@ mod tests {
         let other = json!({"metadata": {}, "spec": {"a": 2}});
         assert_eq!(meaning(Action::Updated, Some(&live), Some(&other)), Some(Action::Updated));
         assert_eq!(meaning(Action::Updated, None, Some(&other)), Some(Action::Updated));
+    }
+
+    #[test]
+    fn nulls_added_after_an_upgrade_are_not_a_change() {
+        let before = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "Role", "metadata": {}});
+        let mut after = before.clone();
+        after["rules"] = Value::Null;
+        let write = Write::new(Change {
+            revision: 2,
+            time: Timestamp::UNIX_EPOCH,
+            user: String::new(),
+            impersonator: String::new(),
+            resource: GroupResource { group: "rbac.authorization.k8s.io".into(), resource: "roles".into() },
+            namespace: "d".into(),
+            name: "x".into(),
+            action: past::Action::Updated,
+            before: Some(before.to_string().into()),
+            after: Some(after.to_string().into()),
+            unreadable: None,
+        });
+        assert_eq!(write.meaning(), None);
     }
 
     #[test]

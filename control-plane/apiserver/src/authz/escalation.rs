@@ -110,7 +110,7 @@ impl<'a> Guard<'a> {
     }
 
     async fn check_role(&self, before: Option<&Value>, after: &Value) -> Result<(), Status> {
-        let same = |field: &str| before.is_some_and(|b| b.get(field) == after.get(field));
+        let same = |field: &str| before.is_some_and(|b| b[field] == after[field]);
         // Other roles collect rules by labels.
         let labels = |object: &Value| object.pointer("/metadata/labels").cloned();
         let same_labels = before.is_some_and(|before| labels(before) == labels(after));

@@ -12,7 +12,7 @@ use api::{
 };
 use apiserver::endpoint::Access;
 use registry::{
-    Catalog, ListOptions, Registry, Resource,
+    Catalog, Encoded, ListOptions, Registry, Resource,
     past::{Action, Changes},
 };
 use serde_json::Value;
@@ -361,8 +361,7 @@ impl<'a> Loader<'a> {
                 });
             }
             for encoded in &page.items {
-                let object: Value =
-                    serde_json::from_slice(&encoded.json.bytes()).map_err(Status::internal)?;
+                let object = encoded.tree()?;
                 let key = key(&encoded.namespace, &encoded.name);
                 if is_past && meta::is_terminating(&object) {
                     continue;
@@ -450,7 +449,7 @@ pub async fn find(registry: &Registry, row: &Resource, key: &Key) -> Result<Opti
 
 pub async fn get(registry: &Registry, target: Target) -> Result<Option<Value>, Status> {
     match registry.get(&target, "").await {
-        Ok(json) => serde_json::from_slice(&json).map(Some).map_err(Status::internal),
+        Ok(json) => Encoded::unstored(json).tree().map(Some),
         Err(status) if status.is(Reason::NotFound) => Ok(None),
         Err(status) => Err(status),
     }

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use serde::ser::{Serialize, SerializeMap, Serializer};
 use serde_json::{Map, Value, value::RawValue};
 
-use super::{encryption::is_sealed, project};
+use super::{encryption::is_sealed, nulls::WithNulls, project};
 use crate::{
     contract::{Encoded, Fields},
     limits,
@@ -85,7 +85,7 @@ pub(crate) fn encode_with(object: &Value, managed_fields: Option<&RawValue>) -> 
     out.push(b'{');
     for key in ["apiVersion", "kind"] {
         if let Some(value) = fields.get(key) {
-            entry(&mut out, key, value)?;
+            entry(&mut out, key, &Canonical(value))?;
         }
     }
     if let Some(Value::Object(metadata)) = fields.get("metadata") {
@@ -94,10 +94,12 @@ pub(crate) fn encode_with(object: &Value, managed_fields: Option<&RawValue>) -> 
         splice = out.len() + 1 - HEADER;
         serde_json::to_writer(&mut out, &Metadata(metadata, managed_fields)).map_err(Status::internal)?;
     }
-    for (key, value) in
-        sorted(fields).filter(|(key, _)| !matches!(key.as_str(), "apiVersion" | "kind" | "metadata"))
+    for (key, value) in WithNulls::new(object)
+        .entries()
+        .into_iter()
+        .filter(|(key, _)| !matches!(*key, "apiVersion" | "kind" | "metadata"))
     {
-        entry(&mut out, key, value)?;
+        entry(&mut out, key, &value)?;
     }
     out.push(b'}');
     if splice == 0 {
@@ -122,11 +124,11 @@ fn separator(out: &mut Vec<u8>) {
     }
 }
 
-fn entry(out: &mut Vec<u8>, key: &str, value: &Value) -> Result<(), Status> {
+fn entry(out: &mut Vec<u8>, key: &str, value: &impl Serialize) -> Result<(), Status> {
     separator(out);
     serde_json::to_writer(&mut *out, key).map_err(Status::internal)?;
     out.push(b':');
-    serde_json::to_writer(&mut *out, &Canonical(value)).map_err(Status::internal)
+    serde_json::to_writer(&mut *out, value).map_err(Status::internal)
 }
 
 /// The wire form of a stored value: the text with its resource version.
@@ -218,7 +220,7 @@ pub(crate) fn says_version(json: &[u8], api_version: &str) -> bool {
 
 /// The wire form of a tree that was never stored: a dry run's, or another version's.
 pub(crate) fn unstored(object: &Value) -> Result<Bytes, Status> {
-    serde_json::to_vec(&Canonical(object)).map(Bytes::from).map_err(Status::internal)
+    serde_json::to_vec(&WithNulls::new(object)).map(Bytes::from).map_err(Status::internal)
 }
 
 #[cfg(test)]

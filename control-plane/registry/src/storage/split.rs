@@ -15,7 +15,7 @@ pub(crate) fn split(json: &[u8]) -> Result<(Value, ManagedFields), Status> {
     let mut text = serde_json::Deserializer::from_str(std::str::from_utf8(json).map_err(Status::internal)?);
     let mut found = None;
     let tree = Level { is_metadata: false, found: &mut found }.deserialize(&mut text);
-    Ok((tree.map_err(Status::internal)?, found))
+    Ok((super::without_nulls(tree.map_err(Status::internal)?), found))
 }
 
 /// The object, or its metadata.

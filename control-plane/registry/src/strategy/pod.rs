@@ -337,10 +337,8 @@ fn gates(before: &Value, after: &Value, causes: &mut Vec<Cause>) {
 
 /// Sets a condition, moving its transition time only when the status changes.
 pub(crate) fn set_condition(object: &mut Value, kind: &str, status: &str, now: &str, more: Value) {
-    let mut condition =
-        json!({"type": kind, "status": status, "lastProbeTime": null, "lastTransitionTime": now});
+    let mut condition = json!({"type": kind, "status": status, "lastTransitionTime": now});
     if let (Some(into), Value::Object(more)) = (condition.as_object_mut(), more) {
-        into.remove("lastProbeTime");
         into.extend(more);
     }
     set_default(object, &["status", "conditions"], json!([]));

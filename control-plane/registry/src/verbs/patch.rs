@@ -18,6 +18,7 @@ use crate::{
     clock,
     contract::{FieldValidation, PatchBody, WriteOptions, Written},
     limits,
+    storage::with_nulls,
     tree::{copy, take},
 };
 
@@ -96,6 +97,9 @@ impl Patcher<'_> {
         if let (PatchBody::Json(_), Some(schema)) = (body, &self.schema) {
             // Its operations name fields that must be there, and clients count on those that are never left out, such as an empty `status`.
             schema::apply_defaults(schema.table(), schema.ty, view.to_mut());
+            if !self.row.is_custom() {
+                view = Cow::Owned(with_nulls(&view).map_err(Status::internal)?);
+            }
         }
         let mut patched = self.patched(&view, body)?;
         let applied = matches!(body, PatchBody::Apply { .. });

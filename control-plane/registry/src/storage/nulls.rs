@@ -1,0 +1,141 @@
+//! The fields that kube-apiserver writes as `null` when they are unset: times that are not pointers, and pointers, lists and maps
+//! without `omitempty`. Clients that read plain JSON rely on these keys.
+//!
+//! The nulls exist only in encoded objects. They are added by encoding, so reads copy bytes, and removed by parsing, so the verbs
+//! see the same tree whether or not an object was stored with them.
+//!
+//! Nothing is added within a `spec`. Controllers hash it, and a server of the previous version would take a stored null there for a
+//! change: it would increment the generation, or reject every update of an object whose spec is immutable.
+
+use std::{collections::BTreeMap, sync::LazyLock};
+
+use api::{
+    json::Canonical,
+    schema::{Field, Format, Shape, Table, TypeId},
+};
+use serde::{Serialize, Serializer};
+use serde_json::{Map, Value};
+
+/// Levels of types that are searched. It only guards against a recursive type.
+const DEPTH_MAX: usize = 12;
+
+static NULL: Value = Value::Null;
+
+/// The nullable fields of a struct, or of each struct in a list.
+#[derive(Default)]
+struct Nullable {
+    fields: Vec<&'static str>,
+    /// The fields that contain nullable fields.
+    nested: BTreeMap<&'static str, Self>,
+}
+
+/// Serializes a value as [`Canonical`] does, with the nulls added.
+pub(super) struct WithNulls<'a>(&'a Value, Option<&'static Nullable>);
+
+impl<'a> WithNulls<'a> {
+    /// Wraps a whole object. Nothing is added to a custom resource.
+    pub(super) fn new(object: &'a Value) -> Self {
+        Self(object, Nullable::of_object(object))
+    }
+
+    /// Returns the fields in key order.
+    pub(super) fn entries(&self) -> Vec<(&'a str, Self)> {
+        let Self(value, nullable) = *self;
+        let mut entries = Vec::new();
+        for (key, value) in value.as_object().into_iter().flat_map(Map::iter) {
+            entries.push((key.as_str(), Self(value, nullable.and_then(|of| of.nested.get(key.as_str())))));
+        }
+        for &key in nullable.into_iter().flat_map(|of| &of.fields) {
+            if value.get(key).is_none() {
+                entries.push((key, Self(&NULL, None)));
+            }
+        }
+        entries.sort_unstable_by_key(|entry| entry.0);
+        entries
+    }
+}
+
+impl Serialize for WithNulls<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match (self.0, self.1) {
+            (Value::Object(_), Some(_)) => serializer.collect_map(self.entries()),
+            (Value::Array(items), Some(_)) => {
+                serializer.collect_seq(items.iter().map(|item| WithNulls(item, self.1)))
+            }
+            _ => Canonical(self.0).serialize(serializer),
+        }
+    }
+}
+
+/// Returns the object as clients see it.
+pub(crate) fn with_nulls(object: &Value) -> serde_json::Result<Value> {
+    serde_json::to_value(WithNulls::new(object))
+}
+
+/// Removes the nulls that encoding adds.
+pub(crate) fn without_nulls(mut object: Value) -> Value {
+    if let Some(nullable) = Nullable::of_object(&object) {
+        nullable.remove_from(&mut object);
+    }
+    object
+}
+
+impl Nullable {
+    fn of_object(object: &Value) -> Option<&'static Self> {
+        type ByKind = BTreeMap<String, Nullable>;
+        static BY_API_VERSION: LazyLock<BTreeMap<String, ByKind>> = LazyLock::new(|| {
+            let mut all = BTreeMap::<String, ByKind>::new();
+            for (gvk, ty) in Table::builtin().kinds() {
+                if let Some(nullable) = Nullable::of_type(ty, DEPTH_MAX) {
+                    all.entry(gvk.api_version()).or_default().insert(gvk.kind.clone(), nullable);
+                }
+            }
+            all
+        });
+        BY_API_VERSION.get(object["apiVersion"].as_str()?)?.get(object["kind"].as_str()?)
+    }
+
+    fn of_type(ty: TypeId, depth: usize) -> Option<Self> {
+        let depth = depth.checked_sub(1)?;
+        let shape = &Table::builtin().get(ty).shape;
+        if let Shape::List { item, .. } = shape {
+            return Self::of_type(*item, depth);
+        }
+        let Shape::Object { fields, .. } = shape else { return None };
+        let mut found = Self::default();
+        for field in fields.iter().filter(|field| field.name != "spec") {
+            if is_null_when_unset(field) {
+                found.fields.push(field.name.as_str());
+            }
+            if let Some(nested) = Self::of_type(field.ty, depth) {
+                found.nested.insert(field.name.as_str(), nested);
+            }
+        }
+        (!found.fields.is_empty() || !found.nested.is_empty()).then_some(found)
+    }
+
+    fn remove_from(&self, value: &mut Value) {
+        if let Value::Array(items) = value {
+            items.iter_mut().for_each(|item| self.remove_from(item));
+        } else if let Value::Object(map) = value {
+            map.retain(|key, value| !(value.is_null() && self.fields.contains(&key.as_str())));
+            for (key, nested) in &self.nested {
+                if let Some(value) = map.get_mut(*key) {
+                    nested.remove_from(value);
+                }
+            }
+        }
+    }
+}
+
+/// The rule of Go's `encoding/json`. `omitempty` has no effect on a time, which is a struct.
+fn is_null_when_unset(field: &Field) -> bool {
+    let shape = &Table::builtin().get(field.ty).shape;
+    if field.go.omit_zero {
+        false
+    } else if field.go.pointer || matches!(shape, Shape::List { .. } | Shape::Map { .. } | Shape::Bytes) {
+        !field.go.omit_empty
+    } else {
+        matches!(shape, Shape::String { format: Some(Format::Time | Format::MicroTime), .. })
+    }
+}
