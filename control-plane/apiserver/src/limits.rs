@@ -5,6 +5,9 @@ use std::time::Duration;
 /// Bytes of a request body. Upstream's figure; the largest object that fits the store is smaller.
 pub const BODY_BYTES_MAX: usize = 3 * 1024 * 1024;
 
+/// How long an error response waits for the rest of the request body: a few round trips on a slow link.
+pub const BODY_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// Bytes of one frame of a streamed list: small enough that a slow reader pins little, large enough for TLS.
 pub const LIST_FRAME_BYTES: usize = 256 * 1024;
 

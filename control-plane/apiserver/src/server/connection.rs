@@ -18,8 +18,8 @@ use tokio::{
 use tokio_util::task::TaskTracker;
 
 use super::{
-    HandlerChain, connection_limits::ConnectionPermit, gathered_writes::gather, revocable::Revocable,
-    tls::Settings,
+    HandlerChain, connection_limits::ConnectionPermit, drain::Drain, gathered_writes::gather,
+    revocable::Revocable, tls::Settings,
 };
 use crate::{
     authn::{Identity, Peer},
@@ -177,10 +177,16 @@ pub async fn serve(
 ) {
     let from = Arc::new(from);
     let service = service_fn(|request: http::Request<Incoming>| {
-        let request = request.map(tonic::body::Body::new);
+        let mut request = request.map(tonic::body::Body::new);
+        let drain = Drain::new(&mut request);
         let (chain, from) = (chain.clone(), from.clone());
         // Boxed, or the task of a watch would keep the room of this future for as long as the watch lasts.
-        Box::pin(async move { Ok::<_, Infallible>(chain.handle(&from, request).await) })
+        Box::pin(async move {
+            let response = chain.handle(&from, request).await;
+            let status = response.status();
+            drain.finish(status).await;
+            Ok::<_, Infallible>(response)
+        })
     });
     let builder = builder(&chain.lifecycle.tasks);
     let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);

@@ -3,6 +3,7 @@
 pub(crate) mod access;
 mod connection;
 mod connection_limits;
+mod drain;
 pub mod frontend;
 mod gathered_writes;
 mod handler_chain;
