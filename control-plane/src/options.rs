@@ -85,6 +85,10 @@ pub struct Options {
     pub encryption_provider_config: Option<PathBuf>,
     /// File with an `AuthenticationConfiguration`: JWT and OpenID Connect authenticators.
     pub authentication_config: Option<PathBuf>,
+    /// Issuer URLs of service account tokens. New tokens name the first. All are accepted, and so is the default,
+    /// `https://kubernetes.default.svc.DOMAIN`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub service_account_issuer: Vec<String>,
     /// Static token file, as kube-apiserver's `--token-auth-file`; it is read once.
     pub token_auth_file: Option<PathBuf>,
     /// Webhook and proxy authentication. Off by default.
@@ -196,6 +200,7 @@ impl Default for Options {
             domain: "cluster.local".to_owned(),
             encryption_provider_config: None,
             authentication_config: None,
+            service_account_issuer: Vec::new(),
             token_auth_file: None,
             delegated_authentication: apiserver::DelegatedAuthenticationOptions::default(),
             authorization_config: None,
@@ -245,6 +250,9 @@ impl Options {
             return Err(Error::Options(format!(
                 "--tls-san: {wrong:?} is neither a lower-case DNS name nor an IP address"
             )));
+        }
+        if let Some(wrong) = self.service_account_issuer.iter().find(|url| !url.starts_with("https://")) {
+            return Err(Error::Options(format!("--service-account-issuer: {wrong:?} is not an https URL")));
         }
         let is_address = |text: &str| !text.contains('@') && text.parse::<http::uri::Authority>().is_ok();
         if let Some(wrong) = self.console_address.as_ref().filter(|text| !is_address(text)) {

@@ -383,7 +383,10 @@ fn api_options(plan: &Plan) -> Result<apiserver::Options, Error> {
         None => Pem::Inline(pki.ca().to_owned()),
     };
     api_options.service_account_keys = pki.service_account_keys().into_iter().map(Pem::Inline).collect();
-    api_options.service_account_issuer = format!("https://kubernetes.default.svc.{}", options.domain);
+    let mut issuers = options.service_account_issuer.clone();
+    issuers.push(format!("https://kubernetes.default.svc.{}", options.domain));
+    api_options.service_account_issuer = issuers.remove(0);
+    api_options.accepted_service_account_issuers = issuers;
     api_options.node_client =
         Some(apiserver::ClientCertificate { certificate: node_client.0, key: node_client.1 });
     api_options.authentication_config = options.authentication_config.clone();

@@ -104,6 +104,9 @@ pub struct Server {
     /// JWT and OpenID Connect authenticators, as an AuthenticationConfiguration
     #[arg(long, value_name = "FILE")]
     authentication_config: Option<PathBuf>,
+    /// Issuer of service account tokens; if repeated, new tokens name the first and all are accepted
+    #[arg(long, value_name = "URL")]
+    service_account_issuer: Vec<String>,
     /// Static token file in kube-apiserver's format; a token is valid until it is removed and all servers are restarted
     #[arg(long, value_name = "FILE")]
     token_auth_file: Option<PathBuf>,
@@ -321,6 +324,9 @@ impl Server {
         options.encryption_provider_config =
             self.encryption_provider_config.or(options.encryption_provider_config);
         options.authentication_config = self.authentication_config.or(options.authentication_config);
+        if !self.service_account_issuer.is_empty() {
+            options.service_account_issuer = self.service_account_issuer;
+        }
         options.token_auth_file = self.token_auth_file.or(options.token_auth_file);
         self.console.apply(&mut options, self.join.is_asked());
         self.access.apply(&mut options);

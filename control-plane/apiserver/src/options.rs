@@ -114,6 +114,8 @@ pub struct Options {
     pub service_account_keys: Vec<Pem>,
     /// Name of the issuer of service account tokens; default `https://kubernetes.default.svc.cluster.local`.
     pub service_account_issuer: String,
+    /// Other names of that issuer, which are accepted in tokens as issuer and as audience; default none.
+    pub accepted_service_account_issuers: Vec<String>,
     /// Audiences that tokens for the API itself name; default the issuer.
     pub api_audiences: Vec<String>,
     /// The client certificate for node agents. Without it logs, exec, attach and port-forward are unavailable.
@@ -150,6 +152,7 @@ impl Default for Options {
             client_ca: Pem::default(),
             service_account_keys: Vec::new(),
             service_account_issuer: "https://kubernetes.default.svc.cluster.local".into(),
+            accepted_service_account_issuers: Vec::new(),
             api_audiences: Vec::new(),
             node_client: None,
             tokens: Vec::new(),
@@ -169,6 +172,14 @@ impl Options {
     /// Checks what can be checked without reading files.
     pub fn validate(&self) -> Result<(), Error> {
         self.check().map_err(Error::Options)
+    }
+
+    /// Returns every issuer that is accepted in service account tokens.
+    pub(crate) fn service_account_issuers(&self) -> Vec<String> {
+        std::iter::once(&self.service_account_issuer)
+            .chain(&self.accepted_service_account_issuers)
+            .cloned()
+            .collect()
     }
 
     fn check(&self) -> Result<(), String> {

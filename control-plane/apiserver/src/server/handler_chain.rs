@@ -413,7 +413,7 @@ fn authenticator(
         Authenticator::new(registry.clone(), static_tokens(options)?, issuer(options)?, revocations.clone());
     let authenticator = authenticator.with(&options.delegated_authentication).map_err(Error::Options)?;
     if let Some(path) = &options.authentication_config {
-        let read = jwt::Issuers::open(path, &options.service_account_issuer, &options.http_proxy);
+        let read = jwt::Issuers::open(path, &options.service_account_issuers(), &options.http_proxy);
         authenticator.trust(read.map_err(|source| Error::Authentication { path: path.clone(), source })?);
     }
     Ok(authenticator)
@@ -445,5 +445,6 @@ fn issuer(options: &Options) -> Result<Option<token::Issuer>, Error> {
     }
     let keys: Result<Vec<String>, PemError> =
         options.service_account_keys.iter().map(|pem| pem.read()).collect();
-    Ok(Some(token::Issuer::new(&options.service_account_issuer, &options.api_audiences, &keys?)?))
+    let issuer = token::Issuer::new(&options.service_account_issuer, &options.api_audiences, &keys?)?;
+    Ok(Some(issuer.accepting(&options.accepted_service_account_issuers)))
 }

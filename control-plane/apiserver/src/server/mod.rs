@@ -205,8 +205,7 @@ impl Server {
         let client_ca = handle.options.client_ca.clone();
         lifecycle.tasks.spawn(aggregation::follow(chain.aggregator.clone(), client_ca, shutdown.clone()));
         if let Some(path) = handle.options.authentication_config.clone() {
-            let (own, proxy) =
-                (handle.options.service_account_issuer.clone(), handle.options.http_proxy.clone());
+            let (own, proxy) = (handle.options.service_account_issuers(), handle.options.http_proxy.clone());
             let authenticator = chain.authenticator.clone();
             lifecycle.tasks.spawn(reload::follow(path, shutdown.clone(), move |text| {
                 let issuers = jwt::Issuers::read(text, &own, &proxy).map_err(|why| why.to_string())?;

@@ -136,7 +136,7 @@ pub struct Extra {
 }
 
 /// Reads and checks a configuration.
-pub fn read(text: &str, own: &str) -> Result<Vec<(Issuer, Mapping)>, Fault> {
+pub fn read(text: &str, own: &[String]) -> Result<Vec<(Issuer, Mapping)>, Fault> {
     let read: Configuration = serde_saphyr::from_str(text).map_err(|why| Fault::Format(why.to_string()))?;
     let versions = ["v1", "v1beta1", "v1alpha1"].map(|version| format!("apiserver.config.k8s.io/{version}"));
     if read.kind != "AuthenticationConfiguration" || !versions.contains(&read.api_version) {
@@ -200,13 +200,13 @@ fn check_anonymous(anonymous: &Anonymous, faults: &mut Vec<Cause>) {
     }
 }
 
-fn check_issuer(issuer: &Issuer, own: &str, path: &str, faults: &mut Vec<Cause>) {
+fn check_issuer(issuer: &Issuer, own: &[String], path: &str, faults: &mut Vec<Cause>) {
     let at = |field: &str| format!("{path}.{field}");
     if issuer.url.is_empty() {
         faults.push(Cause::required(at("url"), ""));
     } else {
-        if issuer.url == own {
-            let why = format!("URL must not overlap with disallowed issuers: [{own}]");
+        if own.contains(&issuer.url) {
+            let why = format!("URL must not overlap with disallowed issuers: [{}]", own.join(" "));
             faults.push(Cause::invalid(at("url"), &json!(issuer.url), &why));
         }
         check_url(&issuer.url, &at("url"), faults);

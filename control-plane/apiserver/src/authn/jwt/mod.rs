@@ -49,13 +49,13 @@ pub struct Provider {
 pub struct Issuers(Arc<[Issuer]>);
 
 impl Issuers {
-    /// Reads a file. `own` is the issuer of service account tokens, which nobody else may be.
-    pub fn open(path: &Path, own: &str, proxy: &HttpProxy) -> Result<Self, Fault> {
+    /// Reads a file. `own` lists the issuers of service account tokens, which the file must not name.
+    pub fn open(path: &Path, own: &[String], proxy: &HttpProxy) -> Result<Self, Fault> {
         Self::read(&std::fs::read_to_string(path).map_err(Fault::File)?, own, proxy)
     }
 
     /// As [`Issuers::open`], with the text of the file.
-    pub fn read(text: &str, own: &str, proxy: &HttpProxy) -> Result<Self, Fault> {
+    pub fn read(text: &str, own: &[String], proxy: &HttpProxy) -> Result<Self, Fault> {
         let issuers = config::read(text, own)?.into_iter().map(|(issuer, mapping)| {
             let keys = Keys::new(&issuer, proxy).map_err(Fault::Authority)?;
             Ok(Issuer { url: issuer.url, audiences: issuer.audiences, keys, mapping })

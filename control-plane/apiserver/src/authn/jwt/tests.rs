@@ -91,7 +91,7 @@ impl Provider {
             "claimMappings": {"username": {"claim": "email", "prefix": "sso:"}, "groups": {"claim": "groups", "prefix": ""}},
         });
         jwt.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
-        Issuers::read(&configuration(json!([jwt])), "https://own", &Default::default()).unwrap()
+        Issuers::read(&configuration(json!([jwt])), &[], &Default::default()).unwrap()
     }
 }
 
@@ -204,7 +204,7 @@ fn a_configuration_that_cannot_be_meant_is_refused() {
         ),
         (
             jwt(json!({"url": "https://own", "audiences": ["x"]}), name.clone()),
-            "URL must not overlap with disallowed issuers",
+            "URL must not overlap with disallowed issuers: [https://first https://own]",
         ),
         (jwt(json!({"url": "https://a?b", "audiences": ["x"]}), name.clone()), "must not contain a query"),
         (jwt(json!({"url": "https://a"}), name.clone()), "jwt[0].issuer.audiences: Required value"),
@@ -226,12 +226,11 @@ fn a_configuration_that_cannot_be_meant_is_refused() {
             "jwt[0].claimMappings.username: Required value: claim or expression is required",
         ),
     ] {
-        let said = Issuers::read(&configuration(jwt), "https://own", &Default::default())
-            .err()
-            .expect(why)
-            .to_string();
+        let own = ["https://first".to_owned(), "https://own".to_owned()];
+        let said =
+            Issuers::read(&configuration(jwt), &own, &Default::default()).err().expect(why).to_string();
         assert!(said.contains(why), "{said}");
     }
-    assert!(Issuers::read("kind: Other\napiVersion: v1", "", &Default::default()).is_err());
-    assert!(Issuers::read(&configuration(json!([])), "", &Default::default()).is_ok());
+    assert!(Issuers::read("kind: Other\napiVersion: v1", &[], &Default::default()).is_err());
+    assert!(Issuers::read(&configuration(json!([])), &[], &Default::default()).is_ok());
 }

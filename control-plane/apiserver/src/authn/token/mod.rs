@@ -126,6 +126,7 @@ struct Key {
 /// Signs and verifies service account tokens.
 pub struct Issuer {
     name: String,
+    accepted_names: Vec<String>,
     audiences: Vec<String>,
     keys: ArcSwap<Vec<Key>>,
     generation: AtomicU64,
@@ -136,7 +137,25 @@ impl Issuer {
     pub fn new(name: &str, audiences: &[String], keys_pem: &[String]) -> Result<Self, KeyError> {
         let audiences = if audiences.is_empty() { vec![name.to_owned()] } else { audiences.to_vec() };
         let keys = ArcSwap::from_pointee(Key::read_all(keys_pem)?);
-        Ok(Self { name: name.to_owned(), audiences, keys, generation: AtomicU64::new(0) })
+        Ok(Self {
+            name: name.to_owned(),
+            accepted_names: Vec::new(),
+            audiences,
+            keys,
+            generation: AtomicU64::new(0),
+        })
+    }
+
+    /// Also accepts tokens that were issued under these names, and adds the names to the API's audiences.
+    #[must_use]
+    pub fn accepting(mut self, names: &[String]) -> Self {
+        for name in names {
+            if !self.audiences.contains(name) {
+                self.audiences.push(name.clone());
+            }
+        }
+        self.accepted_names.extend_from_slice(names);
+        self
     }
 
     /// Uses these keys from now on. The first key signs.
@@ -185,7 +204,9 @@ impl Issuer {
         let key = keys.iter().find(known).ok_or(Refusal::Malformed)?;
         let signed: serde_json::Value = jwt::verify(token, &key.verify, key.algorithm)
             .map_err(|error| Refusal::Invalid(error.to_string()))?;
-        if signed["iss"] != self.name.as_str() && signed["iss"] != legacy::ISSUER {
+        let is_ours =
+            self.accepted_names.iter().chain([&self.name]).any(|name| signed["iss"] == name.as_str());
+        if !is_ours && signed["iss"] != legacy::ISSUER {
             return Err(Refusal::Invalid("the token is from another issuer".into()));
         }
         let claims = if signed["iss"] == legacy::ISSUER {
@@ -341,6 +362,17 @@ mod tests {
         let issuer = issuer(&key());
         let token = issuer.sign(&Claims { iss: "https://other.test".into(), ..claims(1000, 2000) }).unwrap();
         assert!(matches!(issuer.verify(&token, &[], at(1500)), Err(Refusal::Invalid(_))));
+    }
+
+    #[test]
+    fn tokens_stay_valid_when_the_issuer_is_renamed() {
+        let key = key();
+        let token = issuer(&key).sign(&claims(1000, 2000)).unwrap();
+        let renamed = Issuer::new("https://new.test", &[], &[key]).unwrap();
+        assert!(renamed.verify(&token, &[], at(1500)).is_err());
+        let renamed = renamed.accepting(&["https://kontiki.test".into()]);
+        assert_eq!(renamed.verify(&token, &[], at(1500)), Ok(claims(1000, 2000)));
+        assert_eq!(renamed.discovery()["issuer"], "https://new.test");
     }
 
     #[test]
