@@ -14,6 +14,7 @@ use std::{
     fs, io,
     os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt, symlink},
     path::{Path, PathBuf},
+    time::UNIX_EPOCH,
 };
 
 use jiff::Timestamp;
@@ -47,6 +48,11 @@ pub fn write(
     link_names(volume, payload)?;
     remove_stray(volume, &name)?;
     Ok(true)
+}
+
+/// Creates a file to mount over. Its modification time marks it as not part of the payload: a rewrite would detach the mount.
+pub(super) fn create_mount_point(path: &Path) -> io::Result<()> {
+    fs::File::create_new(path)?.set_modified(UNIX_EPOCH)
 }
 
 fn fresh_dir(volume: &Path, now: Timestamp) -> io::Result<PathBuf> {
@@ -97,7 +103,7 @@ fn list(dir: &Path, below: &Path, out: &mut BTreeSet<PathBuf>) -> io::Result<()>
         let path = below.join(entry.file_name());
         if entry.file_type()?.is_dir() {
             list(dir, &path, out)?;
-        } else {
+        } else if entry.metadata()?.modified()? != UNIX_EPOCH {
             out.insert(path);
         }
     }
@@ -188,5 +194,14 @@ mod tests {
         // As after a crash: the next try does all of it again.
         assert!(put(dir.path(), &late));
         assert_eq!(fs::read_to_string(dir.path().join("a")).unwrap(), "2");
+    }
+
+    #[test]
+    fn a_mount_point_is_not_a_change() {
+        let dir = tempfile::tempdir().unwrap();
+        super::create_mount_point(&dir.path().join("mounted")).unwrap();
+        assert!(super::same(dir.path(), &Payload::new()));
+        fs::write(dir.path().join("removed-key"), "").unwrap();
+        assert!(!super::same(dir.path(), &Payload::new()));
     }
 }

@@ -91,7 +91,7 @@ fn create_nested_mount_points(outer: &v1::Mount, all: &[v1::Mount]) -> Result<()
         let created = if std::fs::metadata(&inner.host_path).is_ok_and(|source| !source.is_dir()) {
             path.parent()
                 .map_or(Ok(()), std::fs::create_dir_all)
-                .and_then(|()| std::fs::File::create_new(&path).map(drop))
+                .and_then(|()| super::atomic::create_mount_point(&path))
         } else {
             std::fs::create_dir_all(&path)
         };
