@@ -12,7 +12,7 @@
 //! | `TCP/PORT` | a Service alone, or all Gateways together |
 
 use std::{
-    collections::{BTreeMap, HashMap, HashSet},
+    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
     sync::Arc,
 };
 
@@ -24,6 +24,10 @@ use crate::{
     material::{Lookup, Source},
 };
 
+/// The ConfigMap key that lists the namespaces that may use the hosts of all others.
+pub const TRUSTED_NAMESPACES: &str = "trusted-namespaces";
+/// The ConfigMap key that lists the ports on nodes to which an EndpointSlice may lead the proxy.
+pub const NODE_BACKEND_PORTS: &str = "node-backend-ports";
 /// The kind of holder of a port on which Gateways listen.
 pub const GATEWAY: &str = "Gateway";
 /// The kind of holder of a host that a route has on a wider listener.
@@ -44,6 +48,10 @@ pub struct Claims {
     scopes: HashMap<String, Scope>,
     /// Hosts that the administrator opened to all namespaces.
     shared: Hosts<()>,
+    /// See [`TRUSTED_NAMESPACES`].
+    trusted: BTreeSet<String>,
+    /// See [`NODE_BACKEND_PORTS`].
+    pub node_backend_ports: BTreeSet<u16>,
     /// How many pairs of a host and a guest each namespace has claimed.
     share_counts: HashMap<String, usize>,
 }
@@ -105,7 +113,19 @@ impl Claims {
             let bytes = map.as_ref().and_then(|map| map.data.get(key));
             bytes.and_then(|bytes| std::str::from_utf8(bytes).ok()).unwrap_or_default()
         };
-        Self::new(traffic_claims::parse(text(traffic_claims::CLAIMS)), text(traffic_claims::SHARED_HOSTS))
+        let claims = Self::new(
+            traffic_claims::parse(text(traffic_claims::CLAIMS)),
+            text(traffic_claims::SHARED_HOSTS),
+        );
+        let ports = traffic_claims::entries(text(NODE_BACKEND_PORTS)).filter_map(|port| port.parse().ok());
+        Self { node_backend_ports: ports.collect(), ..claims.trusting(text(TRUSTED_NAMESPACES)) }
+    }
+
+    /// Makes the listed namespaces guests of every host.
+    #[must_use]
+    pub fn trusting(self, namespaces: &str) -> Self {
+        let names = traffic_claims::entries(namespaces).filter(|name| api::names::is_dns_label(name));
+        Self { trusted: names.take(limits::GUESTS_MAX).map(str::to_owned).collect(), ..self }
     }
 
     /// From a table and the list of shared hosts, in which `*` stands for all.
@@ -137,7 +157,7 @@ impl Claims {
                 owners.get_or_insert(host, || HostOwner {
                     host: host.clone(),
                     namespace: namespace.clone(),
-                    guests: guests.map(str::to_owned).collect(),
+                    guests: guests.map(str::to_owned).chain(self.trusted.iter().cloned()).collect(),
                 });
             }
             by_scope.insert(name.as_str(), Arc::new(HostOwners { owners, shared: Arc::clone(&shared) }));
@@ -167,7 +187,8 @@ impl Claims {
             return Ok(());
         }
         // A shared host keeps its owner, who has it again when the administrator ends the sharing.
-        let (known, is_shared) = (&self.known, self.shared.matching(host).next().is_some());
+        let (known, is_shared) =
+            (&self.known, self.shared.matching(host).next().is_some() || self.trusted.contains(by.namespace));
         let is_guest = |owner: &str, key: &str| {
             is_shared || [by.namespace, "*"].iter().any(|guest| known.contains_key(&share(key, owner, guest)))
         };
@@ -181,7 +202,13 @@ impl Claims {
         if let Some((key, owner)) = nearest.filter(|(_, owner)| owner != by.namespace) {
             let is_admitted = (by.is_admitted)(owner, key);
             if !is_admitted && !is_guest(owner, key) {
-                return refused("another namespace has it; see the annotation kontiki.io/share-hosts-with");
+                return refused(&format!(
+                    "another namespace has it; its owner can set the annotation kontiki.io/share-hosts-with, or an \
+                     administrator can add {} to {TRUSTED_NAMESPACES} in the ConfigMap {}/{}",
+                    by.namespace,
+                    traffic_claims::NAMESPACE,
+                    traffic_claims::NAME
+                ));
             }
             // A guest owns nothing, so that it has to leave when it is no longer let in.
             if exact.is_some() || !is_admitted {

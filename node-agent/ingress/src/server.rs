@@ -1,19 +1,36 @@
 //! The agent's part: follows the cluster, reports faults, and tells the proxy what to serve.
 
-use std::{collections::BTreeSet, net::IpAddr, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeSet, HashMap},
+    net::IpAddr,
+    sync::Arc,
+    time::Duration,
+};
 
 use api::objects::Objects;
 use async_recursion::async_recursion as boxed;
 use bytes::Bytes;
 use client::{Client, events::Recorder, informer::Informers, remote_nodes::Reachability};
 use ipnet::IpNet;
-use routes::{Fault, Plan, backends::Backends, pattern};
+use routes::{
+    Fault, Plan,
+    backends::{Backends, Origin},
+    ingress::NOT_SERVED,
+    pattern,
+};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    Metrics, budget, followed::Followed, limits, materials::Materials, process, proxy::TrustedProxies,
-    snapshot::Snapshot, upstream::Topology, worker::Settings,
+    Metrics, budget,
+    followed::Followed,
+    limits,
+    materials::Materials,
+    process,
+    proxy::TrustedProxies,
+    snapshot::Snapshot,
+    upstream::{Destinations, Topology},
+    worker::Settings,
 };
 
 /// How the server behaves.
@@ -148,10 +165,11 @@ impl Server {
         }
     }
 
-    /// Without the nodes.
+    /// Without the nodes and their open ports.
     fn topology(&self) -> Topology {
         Topology {
             nodes: BTreeSet::new(),
+            backend_ports: BTreeSet::new(),
             pod_cidrs: self.options.pod_cidrs.clone(),
             service_cidrs: self.options.service_cidrs.clone(),
             ingress_ports: self.options.ports,
@@ -169,11 +187,39 @@ async fn plan_and_trim(
 ) -> Plan {
     let (services, slices) = (std::mem::take(&mut snapshot.services), std::mem::take(&mut snapshot.slices));
     let mut backends = Backends::new(&services, &slices);
-    let plan = materials.plan(patience, |lookup| snapshot.plan(&mut backends, lookup, patterns)).await;
+    let mut plan = materials.plan(patience, |lookup| snapshot.plan(&mut backends, lookup, patterns)).await;
     snapshot.services = services.iter().filter(|one| backends.has_read_service(one)).cloned().collect();
     snapshot.slices = slices.iter().filter(|one| backends.has_read_slice(one)).cloned().collect();
     materials.add_to(snapshot);
+    snapshot.topology.backend_ports.clone_from(&plan.claims.node_backend_ports);
+    let refused = refused_backends(&plan, snapshot);
+    plan.faults.extend(refused);
     plan
+}
+
+/// One fault for each Ingress with a manually written endpoint to which the proxy will not connect.
+fn refused_backends(plan: &Plan, snapshot: &Snapshot) -> Vec<Fault> {
+    let destinations = Destinations::default();
+    destinations.set(snapshot.topology.clone());
+    let (mut by_backend, mut by_ingress) = (HashMap::new(), HashMap::<_, BTreeSet<String>>::new());
+    let listeners = plan.ports.values().flat_map(|port| port.listeners.values());
+    for rule in
+        listeners.flat_map(|listener| listener.table.rules()).filter(|rule| rule.owner.kind == "Ingress")
+    {
+        let backends = rule.backends.0.iter().map(|(_, target)| &target.backend);
+        for backend in backends.filter(|backend| backend.origin == Origin::Addresses) {
+            let refusal = by_backend.entry(Arc::as_ptr(backend)).or_insert_with(|| {
+                backend.pods.iter().find_map(|to| destinations.check(*to, backend.origin).err())
+            });
+            let message = refusal.as_ref().map(|error| format!("endpoint refused: {error}"));
+            by_ingress.entry(rule.owner.key.clone()).or_default().extend(message);
+        }
+    }
+    let faults = snapshot.ingresses.iter().filter_map(|ingress| {
+        let message = by_ingress.get(&routes::key(&ingress.metadata))?.first()?.clone();
+        Some(Fault { ingress: Arc::clone(ingress), reason: NOT_SERVED, message })
+    });
+    faults.collect()
 }
 
 /// Tells each fault of an Ingress once, and again when it came back.

@@ -11,7 +11,7 @@ use std::{
 use client::{Informers, typed::Deletion};
 use k8s_openapi::api::{
     apps::v1::{Deployment, ReplicaSet},
-    core::v1::{Endpoints, Node, Service},
+    core::v1::{ConfigMap, Endpoints, Event, Node, Service},
     discovery::v1::EndpointSlice,
     networking::v1::{Ingress, IngressClass},
 };
@@ -129,4 +129,42 @@ async fn services_and_ingresses_are_reached_at_the_nodes() {
             (ip == "192.0.2.1" && same == ip).then_some(())
         })
         .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_ingress_that_is_not_served_has_an_event_or_no_address() {
+    let cluster = Cluster::start().await;
+    let status = json!({"addresses": [{"type": "InternalIP", "address": "192.0.2.1"}],
+        "conditions": [{"type": "Ready", "status": "True"}]});
+    cluster.create::<Node>(json!({"metadata": {"name": "n1"}, "status": status})).await;
+    let backend = json!({"service": {"name": "web", "port": {"number": 80}}});
+    let paths = json!([{"path": "/", "pathType": "Prefix", "backend": backend}]);
+    let spec = json!({"ingressClassName": "traefik", "rules": [{"host": "a.io", "http": {"paths": paths}}]});
+    for namespace in ["ns", "other"] {
+        cluster
+            .create::<Ingress>(json!({"metadata": {"name": "web", "namespace": namespace}, "spec": spec}))
+            .await;
+    }
+    cluster
+        .wait("an event about the class", async |c| {
+            let events = c.client.list::<Event>("ns", "").await.unwrap();
+            events.into_iter().filter_map(|event| event.message).find(|text| text.contains("traefik"))
+        })
+        .await;
+    let class = json!({"metadata": {"name": "traefik"}, "spec": {"controller": api::INGRESS_CONTROLLER}});
+    cluster.create::<IngressClass>(class).await;
+    for (trusted, count) in [("other", 1), ("", 0)] {
+        let patch = json!({"data": {"trusted-namespaces": trusted}});
+        cluster
+            .wait("the table", async |c| {
+                c.client.merge::<ConfigMap>("kube-system", "traffic-claims", &patch).await.ok()
+            })
+            .await;
+        cluster
+            .wait("the addresses to follow the setting", async |c| {
+                let ingress = c.client.get::<Ingress>("other", "web").await.unwrap();
+                (ingress.status?.load_balancer?.ingress.unwrap_or_default().len() == count).then_some(())
+            })
+            .await;
+    }
 }

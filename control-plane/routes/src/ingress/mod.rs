@@ -24,7 +24,7 @@ use crate::{
     Plan,
     backends::Backends,
     behaviour::Behaviour,
-    claims::{AT_NODES, Claimant, Claims, default_host},
+    claims::{AT_NODES, Claimant, Claims, HostOwners, default_host},
     hosts::Hosts,
     material::Lookup,
     port::{Listener, Mode, Port, Transport},
@@ -34,7 +34,7 @@ use crate::{
 };
 
 /// The reason of events about something that is not served.
-const NOT_SERVED: &str = "IngressNotServed";
+pub const NOT_SERVED: &str = "IngressNotServed";
 /// The reason of events about an annotation that does nothing.
 const IGNORED: &str = "AnnotationIgnored";
 
@@ -43,11 +43,36 @@ const CLASS: &str = "kubernetes.io/ingress.class";
 
 /// Whether the nodes serve an Ingress.
 pub fn is_ours<'a>(ingress: &Ingress, classes: impl IntoIterator<Item = &'a Arc<IngressClass>>) -> bool {
-    let named = ingress.spec.as_ref().and_then(|spec| spec.ingress_class_name.as_ref());
-    let annotated = || ingress.metadata.annotations.as_ref()?.get(CLASS);
-    let Some(name) = named.or_else(annotated) else { return false };
+    let Some(name) = class_name(ingress) else { return false };
     let class = classes.into_iter().find(|class| class.metadata.name.as_ref() == Some(name));
     class.and_then(|class| class.spec.as_ref()?.controller.as_deref()) == Some(INGRESS_CONTROLLER)
+}
+
+/// The class that an Ingress names in its spec or in the legacy annotation.
+pub fn class_name(ingress: &Ingress) -> Option<&String> {
+    let named = ingress.spec.as_ref().and_then(|spec| spec.ingress_class_name.as_ref());
+    named.or_else(|| ingress.metadata.annotations.as_ref()?.get(CLASS))
+}
+
+/// Which namespaces may use which hosts at the nodes' addresses.
+#[derive(Debug, Default)]
+pub struct HostAccess(Arc<HostOwners>);
+
+impl HostAccess {
+    /// Reads the owners and guests from the claims.
+    pub fn new(claims: &Claims) -> Self {
+        Self(claims.host_owners().remove(AT_NODES).unwrap_or_default())
+    }
+
+    /// Whether nothing of an Ingress is served, because all its rules are for hosts of other namespaces.
+    pub fn refuses_all(&self, ingress: &Ingress) -> bool {
+        let namespace = ingress.metadata.namespace.as_deref().unwrap_or_default();
+        let is_refused = |host: &str| self.0.of(host).is_some_and(|owner| !owner.allows(namespace));
+        ingress.spec.as_ref().is_some_and(|spec| {
+            spec.default_backend.is_none()
+                && spec.rules.iter().flatten().all(|rule| rule.host.as_deref().is_some_and(is_refused))
+        })
+    }
 }
 
 impl Plan {

@@ -336,3 +336,17 @@ fn a_path_of_no_standard_type_is_compared_by_characters() {
     let plan = plan(&[object("site", json!({"ingressClassName": "kontiki", "rules": rules}))]);
     assert_eq!(["/loosely", "/dir", "/dirty"].map(|url| get(&plan, 80, url)), ["a", "b", "404"]);
 }
+
+#[test]
+fn a_trusted_namespace_may_add_paths_to_any_host() {
+    let sites = [site("owner", "a.io/", "a", &[]), site("other/solver", "a.io/token", "c", &[])];
+    for (trusted, backend) in [("friend, *", "a"), ("friend, other", "c")] {
+        let plan = add(Plan { claims: Claims::default().trusting(trusted), ..Plan::default() }, &sites);
+        assert_eq!(get(&plan, 80, "a.io/token"), backend);
+        let is_reported =
+            plan.faults.iter().any(|fault| fault.message.contains("other to trusted-namespaces"));
+        let access = HostAccess::new(&plan.claims);
+        assert_eq!([is_reported, access.refuses_all(&sites[1])], [backend == "a"; 2]);
+        assert!(!access.refuses_all(&sites[0]));
+    }
+}

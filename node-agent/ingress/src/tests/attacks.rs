@@ -101,3 +101,30 @@ async fn no_name_leads_to_the_loopback_of_the_node() {
         assert!(pod.seen.lock().is_empty(), "{name}");
     }
 }
+
+#[tokio::test]
+async fn an_event_names_the_setting_that_opens_a_port_on_a_node() {
+    use k8s_openapi::api::core::v1::{Event, Node};
+
+    let site = Site::start().await;
+    let node = json!({"metadata": {"name": "n2"}, "status": {"addresses": [{"type": "InternalIP", "address": "192.0.2.1"}]}});
+    site.api.create::<Node>(&serde_json::from_value(node).unwrap()).await.unwrap();
+    let map = json!({"metadata": {"namespace": "kube-system", "name": "traffic-claims"}, "data": {"node-backend-ports": "8080"}});
+    site.api.create::<ConfigMap>(&serde_json::from_value(map).unwrap()).await.unwrap();
+    for port in [8080, 8081] {
+        let slice = json!({"metadata": {"labels": {"kubernetes.io/service-name": "web"}}, "addressType": "IPv4",
+            "ports": [{"name": "tcp", "port": port}], "endpoints": [{"addresses": ["192.0.2.1"]}]});
+        site.put::<EndpointSlice>(&format!("web-{port}"), slice).await;
+    }
+    site.service("web", &[]).await;
+    site.ingress("web", "a.io/", "web", &[]).await;
+    // Only the first refused endpoint is reported, so this also shows that 8080 is open.
+    eventually("the event", async || {
+        let events = site.api.list::<Event>("ns", "").await.unwrap();
+        events
+            .into_iter()
+            .filter_map(|event| event.message)
+            .find(|text| text.contains("8081 to node-backend-ports"))
+    })
+    .await;
+}

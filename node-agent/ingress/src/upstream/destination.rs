@@ -15,7 +15,7 @@ use arc_swap::ArcSwap;
 use ipnet::IpNet;
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, setsockopt, socket, sockopt};
 use parking_lot::Mutex;
-use routes::backends::Origin;
+use routes::{backends::Origin, claims::NODE_BACKEND_PORTS};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -45,6 +45,9 @@ pub struct Topology {
     pub ingress_ports: [u16; 2],
     /// What the node listens on besides the usual ports of nodes.
     pub reserved_ports: Vec<u16>,
+    /// Ports on nodes that the administrator opened to EndpointSlices.
+    #[serde(default)]
+    pub backend_ports: BTreeSet<u16>,
 }
 
 /// Makes sockets for the destinations that are allowed. Cheap to clone.
@@ -64,12 +67,18 @@ impl Destinations {
         self.0.topology.store(Arc::new(topology));
     }
 
-    /// A socket that does not block, to be connected to `to`; or why that is not allowed.
-    pub fn socket(&self, to: SocketAddr, origin: Origin, kind: SockType) -> io::Result<OwnedFd> {
+    /// Fails with `PermissionDenied` if the destination is not allowed.
+    pub fn check(&self, to: SocketAddr, origin: Origin) -> io::Result<()> {
         let is_pod_of_a_test = cfg!(test) && origin == Origin::Addresses && to.ip() == Ipv4Addr::LOCALHOST;
         if !is_pod_of_a_test {
             self.0.topology.load().check(to, origin, self.is_local(to.ip().to_canonical())?)?;
         }
+        Ok(())
+    }
+
+    /// A socket that does not block, to be connected to `to`; or why that is not allowed.
+    pub fn socket(&self, to: SocketAddr, origin: Origin, kind: SockType) -> io::Result<OwnedFd> {
+        self.check(to, origin)?;
         let family = if to.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
         let socket = socket(family, kind, SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC, None)?;
         if kind == SockType::Stream {
@@ -101,7 +110,8 @@ impl Destinations {
 impl Topology {
     /// Fails with `PermissionDenied` if the destination is not allowed.
     fn check(&self, to: SocketAddr, origin: Origin, is_local: bool) -> io::Result<()> {
-        let denied = |what| Err(io::Error::new(io::ErrorKind::PermissionDenied, format!("{to} is {what}")));
+        let denied =
+            |what: &str| Err(io::Error::new(io::ErrorKind::PermissionDenied, format!("{to} is {what}")));
         let (address, port) = (to.ip().to_canonical(), to.port());
         let is_in = |ranges: &[IpNet]| ranges.iter().any(|range| range.contains(&address));
         let is_named = matches!(origin, Origin::ExternalName | Origin::AuthenticationUrl);
@@ -114,12 +124,19 @@ impl Topology {
             Origin::Pods | Origin::ForeignPods => true,
             // `https://$host/oauth2/auth` leads back to a proxy.
             Origin::AuthenticationUrl => self.ingress_ports.contains(&port),
-            Origin::Addresses | Origin::ExternalName => false,
+            Origin::Addresses => self.backend_ports.contains(&port),
+            Origin::ExternalName => false,
         };
         if is_special(address) {
             denied("a loopback, link-local, multicast or metadata address")
         } else if is_in(&self.service_cidrs) || is_named && is_in(&self.pod_cidrs) {
             denied("in the cluster, and reached only by its Service")
+        } else if is_node && !is_open_on_nodes && !is_reserved && !is_named {
+            denied(&format!(
+                "on a node; an administrator can add {port} to {NODE_BACKEND_PORTS} in the ConfigMap {}/{}",
+                traffic_claims::NAMESPACE,
+                traffic_claims::NAME
+            ))
         } else if is_node && !is_open_on_nodes || is_reserved && (is_node || is_named) {
             // A name may also lead to a server, which is no node.
             denied("a service of a node")
@@ -161,6 +178,7 @@ mod tests {
             service_cidrs: vec!["10.96.0.0/16".parse().unwrap()],
             ingress_ports: [80, 443],
             reserved_ports: vec![10251],
+            backend_ports: [8080, 10250].into(),
         };
         // One letter for each of the origins that may connect.
         for (to, expect) in [
@@ -171,6 +189,8 @@ mod tests {
             ("10.244.1.2:80", "PFA--"),
             ("192.0.2.1:9100", "PF---"),
             ("172.17.0.1:9100", "PF---"),
+            ("192.0.2.1:8080", "PFA--"),
+            ("127.0.0.1:8080", "-----"),
             ("192.0.2.1:443", "PF--U"),
             ("192.0.2.1:10250", "-----"),
             ("[::ffff:192.0.2.1]:10251", "-----"),

@@ -69,6 +69,12 @@ pub(super) fn text<'a>(map: Option<&'a Protected<ConfigMap>>, key: &str) -> &'a 
     map.and_then(|map| map.data.as_ref()?.get(key)).map_or("", String::as_str)
 }
 
+/// The claims of a table, with the administrator's settings for sharing hosts.
+pub(super) fn with_settings(table: Table, map: Option<&Protected<ConfigMap>>) -> Claims {
+    Claims::new(table, text(map, traffic_claims::SHARED_HOSTS))
+        .trusting(text(map, routes::claims::TRUSTED_NAMESPACES))
+}
+
 pub(crate) fn rights() -> Rights {
     Rights::new()
         .and(Followed::rights())
@@ -162,7 +168,7 @@ impl Controller {
         let mut table = self.plan_services(&services, &before, text(map, traffic_claims::INGRESS_NAMESPACES));
 
         let known = before.clone().into_iter().chain(table.clone()).collect();
-        let mut plan = Plan::new(Claims::new(known, text(map, traffic_claims::SHARED_HOSTS)), &self.patterns);
+        let mut plan = Plan::new(with_settings(known, map), &self.patterns);
         // No claim depends on backends or certificates.
         let mut backends = Backends::new(&[], &[]);
         plan.add_gateways(&self.gateway_api.objects(&services), &mut backends, &|_| None);
