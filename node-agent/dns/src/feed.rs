@@ -9,6 +9,7 @@ use async_recursion::async_recursion as boxed;
 use client::{
     Informer, Informers, Object, ObjectKey,
     informer::{Changes, Selection},
+    peers::Peers,
     protected::DNS,
 };
 use k8s_openapi::api::{
@@ -64,8 +65,18 @@ impl Feed {
             client::protected::accept(&DNS, Arc::new(map.clone())).map(|map| json!(map.data))
         });
         let mut pods: Option<Followed<Pod>> = None;
+        let peers = Peers::follow(&self.informers);
+        let mut peer_changes = peers.changes();
         let everything = async {
-            [services.all().await, slices.all().await, namespaces.all().await, maps.all().await].concat()
+            peers.wait_synced().await;
+            [
+                nodes(&peers),
+                services.all().await,
+                slices.all().await,
+                namespaces.all().await,
+                maps.all().await,
+            ]
+            .concat()
         };
         let mut batch = tokio::select! {
             batch = everything => batch,
@@ -84,6 +95,7 @@ impl Feed {
                 batch = slices.next() => batch,
                 batch = namespaces.next() => batch,
                 batch = maps.next() => batch,
+                _ = peer_changes.next_batch() => nodes(&peers),
                 Some(batch) = async { Some(pods.as_mut()?.next().await) } => batch,
                 () = sleep(limits::METRICS_INTERVAL) => String::new(),
                 _ = server.read_u8() => return Err(io::ErrorKind::ConnectionAborted.into()),
@@ -140,6 +152,19 @@ impl<K: Object> Followed<K> {
         }
         lines
     }
+}
+
+/// The line with the internal addresses of all nodes.
+fn nodes(peers: &Peers) -> String {
+    let mut by_name = serde_json::Map::new();
+    for node in peers.list() {
+        let addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
+        let internal = addresses.filter(|one| one.type_ == "InternalIP");
+        let ips: Vec<IpAddr> =
+            internal.filter_map(|one| one.address.parse().ok()).take(limits::NODE_ADDRESSES_MAX).collect();
+        by_name.insert(node.metadata.name.clone().unwrap_or_default(), json!(ips));
+    }
+    format!("{}\n", json!([table::key(table::NODES, "", ""), by_name]))
 }
 
 fn service(service: &Service) -> Option<Value> {

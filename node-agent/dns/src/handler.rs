@@ -25,7 +25,7 @@ use crate::{
     metrics::Metrics,
     reply::Reply,
     table::Table,
-    zone::{Answer, Zone},
+    zone::{Answer, Zone, addresses},
 };
 
 /// What is made anew when the configuration changes.
@@ -133,7 +133,12 @@ impl Handler {
         if self.is_imported(forwarder, name) {
             return Some(cluster_set::answer(&self.table.borrow(), name, kind));
         }
-        self.zone.answer(&*self.table.borrow(), name, kind)
+        let table = self.table.borrow();
+        self.zone.answer(&*table, name, kind).or_else(|| {
+            let ips = table.node(name.to_ascii().trim_end_matches('.'))?;
+            (kind.is_ip_addr() && !forwarder.has_stub_domain(name, name))
+                .then(|| addresses(name, kind, ips.iter().copied()))
+        })
     }
 
     async fn inside(&self, forwarder: &Forwarder, zone: &Zone, answer: Answer, kind: RecordType) -> Reply {

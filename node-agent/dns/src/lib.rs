@@ -12,6 +12,7 @@
 //! | `_<port>._<protocol>.<service>.<namespace>.svc.<domain>` | SRV, with the addresses as additional records |
 //! | `<a-b-c-d>.<namespace>.pod.<domain>` | A: a.b.c.d; AAAA likewise, with dashes for colons |
 //! | `<d.c.b.a>.in-addr.arpa`, and below `ip6.arpa` | PTR of cluster IPs and of endpoints |
+//! | `<node>` | A, AAAA: the internal addresses of a node whose name has no dot |
 //! | `dns-version.<domain>` | TXT: the version of the specification, 1.1.0 |
 //!
 //! It follows the Kubernetes DNS specification 1.1.0. A name that exists without records of the type asked for is

@@ -60,3 +60,6 @@ pub const RESOLV_CONF_BYTES_MAX: u64 = 64 << 10;
 
 /// How often `resolv.conf` is read. DHCP and VPN clients rewrite it, and names fail until that is noticed.
 pub const RESOLV_CONF_CHECK: Duration = Duration::from_secs(2);
+
+/// Addresses in the answer for a node name. A node usually has one in each family, but can report any number.
+pub const NODE_ADDRESSES_MAX: usize = 4;

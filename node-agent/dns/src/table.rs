@@ -9,6 +9,7 @@
 //! | `slice` | `[service, [port], [[address, host name or null, is ready]], source cluster or null]` |
 //! | `namespace` | `true` |
 //! | `pod` | `[address]` of a pod of this node that has the usual search path |
+//! | `nodes` | `{name: [address]}` of all nodes |
 //! | `config` | the data of the ConfigMap |
 //!
 //! A port is `[name, protocol, number]`.
@@ -30,6 +31,7 @@ pub const SERVICE: &str = "service";
 pub const SLICE: &str = "slice";
 pub const NAMESPACE: &str = "namespace";
 pub const POD: &str = "pod";
+pub const NODES: &str = "nodes";
 pub const CONFIG: &str = "config";
 
 /// Of keys in the index only.
@@ -58,6 +60,7 @@ enum Entry {
     Slice { service: String, ports: Vec<Port>, endpoints: Vec<WireEndpoint>, cluster: Option<String> },
     Namespace,
     Pod(Vec<IpAddr>),
+    Nodes(BTreeMap<String, Vec<IpAddr>>),
     Config(BTreeMap<String, String>),
 }
 
@@ -89,6 +92,13 @@ impl Table {
             return BTreeMap::new();
         };
         data.clone()
+    }
+
+    /// The addresses of a node. Whoever joins a node chooses its name, so names that could mean another host are ignored.
+    pub fn node(&self, name: &str) -> Option<&[IpAddr]> {
+        let Entry::Nodes(nodes) = self.get(NODES, "", "")? else { return None };
+        let is_safe = !name.contains('.') && name != "localhost";
+        nodes.get(name).map(Vec::as_slice).filter(|ips| is_safe && !ips.is_empty())
     }
 
     /// The namespace of the one pod that has this address.
@@ -166,6 +176,7 @@ impl Entry {
             }
             NAMESPACE => Self::Namespace,
             POD => Self::Pod(from_value(value)?),
+            NODES => Self::Nodes(from_value(value)?),
             CONFIG => Self::Config(from_value(value)?),
             _ => return Ok(None),
         }))
@@ -177,6 +188,7 @@ impl Entry {
             Self::Slice { endpoints, .. } => endpoints.iter().map(|(ip, ..)| *ip).collect(),
             Self::Service { service: Service::Headless | Service::External(_), .. }
             | Self::Namespace
+            | Self::Nodes(_)
             | Self::Config(_) => Vec::new(),
         }
     }
@@ -227,7 +239,7 @@ impl Source for Table {
                         }
                     }
                 }
-                Entry::Namespace | Entry::Pod(_) | Entry::Config(_) => {}
+                Entry::Namespace | Entry::Pod(_) | Entry::Nodes(_) | Entry::Config(_) => {}
             }
         }
         // Programs that look up their own address expect the same name after an export.

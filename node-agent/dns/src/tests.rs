@@ -19,7 +19,7 @@ use hickory_server::proto::{
     },
 };
 use k8s_openapi::api::{
-    core::v1::{ConfigMap, Pod, Service},
+    core::v1::{ConfigMap, Node, Pod, Service},
     discovery::v1::EndpointSlice,
 };
 use serde_json::{Value, json};
@@ -288,4 +288,20 @@ async fn a_changed_resolv_conf_is_followed() {
         dns.wait_for("www.example.org.", RecordType::A, &[&server.to_string()]).await;
     }
     std::fs::remove_file(path).unwrap();
+}
+
+#[tokio::test]
+async fn a_node_name_resolves_unless_it_could_mean_another_host() {
+    let dns = Running::start().await;
+    let addresses =
+        json!([{"type": "InternalIP", "address": "192.0.2.1"}, {"type": "Hostname", "address": "alias"}]);
+    for name in ["example.com", "localhost", "n2"] {
+        let node = json!({"metadata": {"name": name}, "status": {"addresses": addresses}});
+        dns.client.create::<Node>(&serde_json::from_value(node).unwrap()).await.unwrap();
+    }
+    dns.wait_for("n2.", RecordType::A, &["192.0.2.1"]).await;
+    assert_eq!(dns.ask("n2.", RecordType::AAAA).await, (ResponseCode::NoError, vec![]));
+    for name in ["example.com.", "localhost.", "alias.", "www.n2."] {
+        assert_ne!(dns.ask(name, RecordType::A).await.1, ["192.0.2.1"], "{name}");
+    }
 }

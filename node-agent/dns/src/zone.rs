@@ -277,7 +277,7 @@ pub(crate) fn only(asked: bool, name: &Name, data: Vec<RData>) -> Answer {
 }
 
 /// A name that exists, with those of its addresses that are of the type asked for.
-fn addresses(name: &Name, kind: RecordType, ips: impl IntoIterator<Item = IpAddr>) -> Answer {
+pub(crate) fn addresses(name: &Name, kind: RecordType, ips: impl IntoIterator<Item = IpAddr>) -> Answer {
     only(true, name, ips.into_iter().map(RData::from).filter(|data| data.record_type() == kind).collect())
 }
 
