@@ -82,7 +82,7 @@ pub(crate) async fn start(mut plan: Plan, startup: &mut Startup) -> Result<Contr
     };
     let on_disk = store.clone().filter(|_| !plan.in_memory);
     let replicas = plan.replicas.take();
-    let founder = replicas.clone().zip(store.clone()).filter(|_| plan.start == Start::Found);
+    let new_replica = replicas.clone().zip(store.clone()).filter(|_| !matches!(plan.start, Start::Resume(_)));
     let mut backups = None;
     if let Some(store) = &on_disk {
         let dialer = plan.host.as_ref().map(Host::dialer);
@@ -253,7 +253,7 @@ pub(crate) async fn start(mut plan: Plan, startup: &mut Startup) -> Result<Contr
     tasks.spawn("the startup log", logging.map(Ok).boxed());
     let crds = crds::Installer { definitions: crds, server_name: options.name.clone(), store: store.clone() };
     let bootstrapping = async move {
-        if let Some((replicas, member)) = founder {
+        if let Some((replicas, member)) = new_replica {
             stop.run_until_cancelled(replicas.majority(member)).await;
         }
         let version = registry.catalog().version();

@@ -63,6 +63,11 @@ enum Obstacle {
 }
 
 impl Status {
+    /// The name alone is not enough: a stale DNS record can lead to a namesake in another deployment with the same secret.
+    fn is_from(&self, peer: &Peer) -> bool {
+        self.name == peer.name && self.peers.contains(peer)
+    }
+
     fn check_creation(&self, peers: &[Peer]) -> Result<(), Obstacle> {
         if self.peers != peers {
             return Err(Obstacle::Configuration);
@@ -188,7 +193,7 @@ impl Formation {
             Ok::<_, io::Error>((channel, status))
         };
         match timeout(PROBE_TIMEOUT, exchange).await.unwrap_or_else(|elapsed| Err(elapsed.into())) {
-            Ok((channel, status)) if status.name == peer.name => Ok((channel, status)),
+            Ok((channel, status)) if status.is_from(peer) => Ok((channel, status)),
             Ok(_) => Err(Obstacle::Configuration),
             Err(why) if why.kind() == io::ErrorKind::InvalidData => Err(Obstacle::Handshake),
             Err(why) => Err(Obstacle::Unreachable(why)),
@@ -218,6 +223,15 @@ fn install(admitted: &Admitted, options: &ServerOptions) -> Result<(), Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_namesake_in_another_deployment_is_not_a_peer() {
+        let peer = |url: &str| Peer { name: "a".into(), url: url.into() };
+        let status =
+            Status { name: "a".into(), peers: vec![peer("https://a.test:1")], allows_creation: true };
+        assert!(status.is_from(&peer("https://a.test:1")));
+        assert!(!status.is_from(&peer("https://a.production:1")));
+    }
 
     #[test]
     fn creation_needs_consent_and_the_same_first_peer() {

@@ -113,6 +113,11 @@ impl Replicas {
         let own = self.peer(&options.name)?;
         let mut options = ServerOptions { name: own.name.clone(), peers: self.peers.clone(), ..options };
         let listen_peer = default_addresses(&mut options, own).await?;
+        let has_member = options.data_dir.join("store/member.json").exists();
+        if !has_member && lineage::decide(&options.data_dir, true)? == Start::Found {
+            // The permission dates from an earlier start, and the others may have obtained data since.
+            lineage::forget(&options.data_dir)?;
+        }
         let has_log = options.data_dir.join("store/raft").exists();
         if !has_log && matches!(lineage::decide(&options.data_dir, true)?, Start::Join(_)) {
             Formation::new(self)?.wait(&options, listen_peer).await?;
@@ -130,11 +135,13 @@ impl Replicas {
         Ok(())
     }
 
-    /// Waits until most replicas vote. A new cluster must not serve earlier, because losing its only disk would create it again.
+    /// Waits until most replicas vote, including this one. A replica that started without data must not be ready earlier: a new cluster
+    /// would be created again after losing its only disk, and a rollout would stop the next replica while the quorum depends on it.
     #[boxed]
     pub async fn majority(self, member: store::Handle) {
         let voters = || member.raft().status().members.values().filter(|(_, votes)| *votes).count();
-        while voters() <= self.peers.len() / 2 {
+        let is_voter = || matches!(member.raft().status().members.get(&member.member_id()), Some((_, true)));
+        while !is_voter() || voters() <= self.peers.len() / 2 {
             tokio::time::sleep(formation::POLL_INTERVAL).await;
         }
     }
@@ -164,6 +171,17 @@ async fn default_addresses(options: &mut ServerOptions, own: &Peer) -> Result<So
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn an_earlier_permission_does_not_create_a_cluster() {
+        let dir = tempfile::tempdir().unwrap();
+        lineage::create(dir.path()).unwrap();
+        let peers = [("a", "https://127.0.0.1:0"), ("b", "https://127.0.0.2:0")];
+        let peers = peers.map(|(name, url)| Peer { name: name.into(), url: url.into() });
+        let replicas = Replicas::new(peers, "s".repeat(SECRET_BYTES_MIN));
+        let options = ServerOptions { name: "a".into(), ..ServerOptions::in_dir(dir.path()) };
+        tokio::time::timeout(formation::POLL_INTERVAL, replicas.prepare(options)).await.unwrap_err();
+    }
 
     #[test]
     fn configuration_mistakes_are_named() {
