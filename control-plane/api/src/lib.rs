@@ -33,6 +33,7 @@ pub mod quantity;
 pub mod quota;
 pub mod resource;
 pub mod revocation;
+pub mod scan;
 pub mod schedule;
 pub mod schema;
 pub mod selector;

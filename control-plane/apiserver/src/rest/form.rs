@@ -87,20 +87,16 @@ impl Form {
                     out.extend_from_slice(part.as_bytes());
                 }
             }
-            Self::Table(rows) => {
-                serde_json::to_writer(out, &rows.row(object, now)?).map_err(Status::internal)?
-            }
+            Self::Table(rows) => rows
+                .printer
+                .write_row(out, object, rows.include, rows.meta_version, now)
+                .map_err(Status::internal)?,
         }
         Ok(())
     }
 }
 
 impl Rows {
-    fn row(&self, object: &[u8], now: Timestamp) -> Result<Value, Status> {
-        let object = serde_json::from_slice(object).map_err(Status::internal)?;
-        Ok(self.printer.row(&object, self.include, self.meta_version, now))
-    }
-
     /// A table of one object.
     pub(super) fn table(&self, object: &[u8], with_columns: bool) -> Result<Value, Status> {
         let object: Value = serde_json::from_slice(object).map_err(Status::internal)?;

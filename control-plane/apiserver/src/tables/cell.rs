@@ -1,5 +1,6 @@
 //! Parts that cells of several kinds are made of.
 
+use api::pointer::Pointer as _;
 pub use api::pointer::text;
 use jiff::Timestamp;
 use serde_json::Value;
@@ -16,12 +17,12 @@ const SHOWN_MAX: usize = 3;
 
 /// A whole number, or 0.
 pub fn number(value: &Value, pointer: &str) -> i64 {
-    value.pointer(pointer).and_then(Value::as_i64).unwrap_or(0)
+    value.at(pointer).and_then(Value::as_i64).unwrap_or(0)
 }
 
 /// The boolean at a pointer, or false.
 pub fn flag(value: &Value, pointer: &str) -> bool {
-    value.pointer(pointer).and_then(Value::as_bool).unwrap_or(false)
+    value.at(pointer).and_then(Value::as_bool).unwrap_or(false)
 }
 
 /// How many items there are.
@@ -31,7 +32,7 @@ pub fn count<T>(items: impl Iterator<Item = T>) -> i64 {
 
 /// The items of a list, or none.
 pub fn items<'a>(value: &'a Value, pointer: &str) -> impl DoubleEndedIterator<Item = &'a Value> + use<'a> {
-    value.pointer(pointer).and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default().iter()
+    value.at(pointer).and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default().iter()
 }
 
 /// Entries of a map, or none.
@@ -39,12 +40,12 @@ pub fn entries<'a>(
     value: &'a Value,
     pointer: &str,
 ) -> impl Iterator<Item = (&'a String, &'a Value)> + use<'a> {
-    value.pointer(pointer).and_then(Value::as_object).into_iter().flatten()
+    value.at(pointer).and_then(Value::as_object).into_iter().flatten()
 }
 
 /// Whether a list or map has anything in it, or a value is set at all.
 pub fn has(value: &Value, pointer: &str) -> bool {
-    value.pointer(pointer).is_some_and(|v| !v.is_null())
+    value.at(pointer).is_some_and(|v| !v.is_null())
 }
 
 /// `text`, or `<none>`.

@@ -5,6 +5,9 @@ use serde_json::{Value, json};
 
 use super::{Row, cell};
 
+/// Steps of a path that narrow what is parsed. Bounds the recursion over a path from a CustomResourceDefinition.
+const SELECTION_DEPTH_MAX: usize = 8;
+
 /// One declared column.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Column {
@@ -107,6 +110,14 @@ fn follow<'a>(value: &'a Value, path: &[Step]) -> Vec<&'a Value> {
 }
 
 impl Column {
+    /// The column's path up to its first index or filter.
+    pub(super) fn leading_fields(&self) -> impl Iterator<Item = &str> {
+        self.path.iter().take(SELECTION_DEPTH_MAX).map_while(|step| match step {
+            Step::Field(name) => Some(name.as_str()),
+            Step::Index(_) | Step::Each | Step::Where(..) => None,
+        })
+    }
+
     /// What stands in the column.
     pub fn cell(&self, row: Row<'_>) -> Value {
         let found = follow(row.object, &self.path);
@@ -138,6 +149,31 @@ impl Column {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tables::{Printer, tests::assert_same_row};
+
+    #[test]
+    fn custom_rows_from_text_equal_rows_from_the_tree() {
+        let object = json!({"metadata": {"name": "a", "managedFields": [{"manager": "m"}]},
+            "spec": {"a.b": 1.5, "list": [{"type": "X", "v": "]"}], "mixed": [{}, 1], "map": {"\"": 1, "k": 2}}});
+        let paths = [
+            ".",
+            ".spec",
+            ".spec['a.b']",
+            ".spec.list.v",
+            ".spec.list[*].v",
+            ".spec.list[?(@.type=='X')].v",
+            ".spec.mixed.v",
+            ".spec.map.k",
+            ".metadata.managedFields[0].manager",
+            ".status.absent",
+        ];
+        for first in paths {
+            for second in paths {
+                let columns = [first, second].map(|path| declared(&json!({"jsonPath": path})).unwrap());
+                assert_same_row(&Printer::custom(columns.into()), &object);
+            }
+        }
+    }
 
     #[test]
     fn paths_reach_what_they_name() {

@@ -12,7 +12,10 @@ mod policy;
 mod storage;
 mod workloads;
 
-use api::{Status, meta};
+use api::{
+    Status, meta,
+    scan::{self, Selection},
+};
 use jiff::Timestamp;
 use registry::Resource;
 use serde_json::{Value, json};
@@ -140,7 +143,11 @@ impl IncludeObject {
 }
 
 /// Makes the rows of one kind.
-pub struct Printer(Columns);
+pub struct Printer {
+    columns: Columns,
+    /// The fields that the columns read.
+    selection: Selection,
+}
 
 enum Columns {
     Builtin(&'static [Column]),
@@ -149,26 +156,70 @@ enum Columns {
 
 /// The printer of a resource: built-in columns, those of a CustomResourceDefinition, or name and age.
 pub fn printer(row: &Resource, subresource: &str) -> Printer {
-    let columns = match subresource {
-        "scale" => Columns::Builtin(workloads::SCALE),
-        _ => match builtin(&row.group, &row.plural) {
-            Some(columns) => Columns::Builtin(columns),
-            None => match custom::columns(row) {
-                Some(columns) => Columns::Custom(columns),
-                None => Columns::Builtin(DEFAULT),
-            },
-        },
-    };
-    Printer(columns)
+    if subresource == "scale" {
+        return Printer::builtin(workloads::SCALE, "", subresource);
+    }
+    match builtin(&row.group, &row.plural) {
+        Some(columns) => Printer::builtin(columns, &row.group, &row.plural),
+        None => custom::columns(row)
+            .map_or_else(|| Printer::builtin(DEFAULT, &row.group, &row.plural), Printer::custom),
+    }
 }
 
 impl Printer {
-    /// One row.
-    pub fn row(&self, object: &Value, include: IncludeObject, meta_version: &str, now: Timestamp) -> Value {
-        let cells: Vec<Value> = match &self.0 {
+    fn builtin(columns: &'static [Column], group: &str, plural: &str) -> Self {
+        let selection = match (group, plural) {
+            ("", "pods") => Selection::only(pods::FIELDS.iter().map(|path| path.split('.'))),
+            _ => Selection::except(&["metadata", "managedFields"]),
+        };
+        Self { columns: Columns::Builtin(columns), selection }
+    }
+
+    fn custom(columns: Vec<custom::Column>) -> Self {
+        let selection = Selection::only(columns.iter().map(custom::Column::leading_fields));
+        Self { columns: Columns::Custom(columns), selection }
+    }
+
+    /// Appends the JSON of [`Printer::row`] for a stored object, parsing only the fields that the row needs if possible.
+    pub(crate) fn write_row(
+        &self,
+        out: &mut Vec<u8>,
+        object: &[u8],
+        include: IncludeObject,
+        meta_version: &str,
+        now: Timestamp,
+    ) -> serde_json::Result<()> {
+        let mut metadata = Vec::new();
+        if include != IncludeObject::Object
+            && let Ok(object) = std::str::from_utf8(object)
+            && scan::metadata(object, |key, value| metadata.push((key, value))).is_some()
+            && let Some(selected) = self.selection.parse(object)
+        {
+            out.extend_from_slice(br#"{"cells":"#);
+            serde_json::to_writer(&mut *out, &self.cells(&selected, now))?;
+            out.extend_from_slice(br#","object":"#);
+            if include == IncludeObject::Metadata {
+                write_partial_object(out, metadata, meta_version);
+            } else {
+                out.extend_from_slice(b"null");
+            }
+            out.push(b'}');
+            return Ok(());
+        }
+        let object: Value = serde_json::from_slice(object)?;
+        serde_json::to_writer(out, &self.row(&object, include, meta_version, now))
+    }
+
+    fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+        match &self.columns {
             Columns::Builtin(columns) => columns.iter().map(|c| (c.cell)(Row { object, now })).collect(),
             Columns::Custom(columns) => columns.iter().map(|c| c.cell(Row { object, now })).collect(),
-        };
+        }
+    }
+
+    /// One row.
+    pub fn row(&self, object: &Value, include: IncludeObject, meta_version: &str, now: Timestamp) -> Value {
+        let cells = self.cells(object, now);
         match include {
             IncludeObject::None => json!({"cells": cells, "object": null}),
             IncludeObject::Object => json!({"cells": cells, "object": object}),
@@ -180,7 +231,7 @@ impl Printer {
 
     /// A table around rows.
     pub fn table(&self, rows: Vec<Value>, metadata: Value, meta_version: &str, with_columns: bool) -> Value {
-        let columns = match (&self.0, with_columns) {
+        let columns = match (&self.columns, with_columns) {
             (_, false) => Value::Null,
             (Columns::Builtin(columns), true) => columns.iter().map(definition).collect(),
             (Columns::Custom(columns), true) => columns.iter().map(custom::Column::definition).collect(),
@@ -193,6 +244,20 @@ impl Printer {
             "rows": rows,
         })
     }
+}
+
+/// Appends a `PartialObjectMetadata` with sorted keys, given the key and JSON text of each metadata field.
+fn write_partial_object(out: &mut Vec<u8>, mut metadata: Vec<(&str, &str)>, meta_version: &str) {
+    metadata.sort_unstable();
+    out.extend_from_slice(br#"{"apiVersion":"meta.k8s.io/"#);
+    out.extend_from_slice(meta_version.as_bytes());
+    out.extend_from_slice(br#"","kind":"PartialObjectMetadata","metadata":{"#);
+    for (at, (key, value)) in metadata.into_iter().enumerate() {
+        for part in [if at == 0 { "\"" } else { ",\"" }, key, "\":", value] {
+            out.extend_from_slice(part.as_bytes());
+        }
+    }
+    out.extend_from_slice(b"}}");
 }
 
 fn definition(column: &Column) -> Value {

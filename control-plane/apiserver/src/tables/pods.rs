@@ -1,5 +1,6 @@
 //! The table of pods, with upstream's way to sum up a pod in one word.
 
+use api::pointer::Pointer as _;
 use serde_json::Value;
 
 use super::{
@@ -10,6 +11,36 @@ use super::{
 };
 
 pub(super) const TABLES: Tables = &[("", "pods", PODS)];
+
+/// Every field that the columns read. In a list, other fields are not parsed and appear absent.
+pub(super) const FIELDS: &[&str] = &[
+    "metadata.name",
+    "metadata.creationTimestamp",
+    "metadata.deletionTimestamp",
+    "spec.containers.name",
+    "spec.initContainers.name",
+    "spec.initContainers.restartPolicy",
+    "spec.nodeName",
+    "spec.readinessGates",
+    "status.conditions.reason",
+    "status.conditions.status",
+    "status.conditions.type",
+    "status.nominatedNodeName",
+    "status.phase",
+    "status.podIP",
+    "status.podIPs",
+    "status.reason",
+    "status.containerStatuses.lastState",
+    "status.containerStatuses.ready",
+    "status.containerStatuses.restartCount",
+    "status.containerStatuses.state",
+    "status.initContainerStatuses.lastState",
+    "status.initContainerStatuses.name",
+    "status.initContainerStatuses.ready",
+    "status.initContainerStatuses.restartCount",
+    "status.initContainerStatuses.started",
+    "status.initContainerStatuses.state",
+];
 
 const PODS: &[Column] = &[
     NAME,
@@ -99,7 +130,7 @@ fn initialization(
         if is_sidecar {
             of_sidecars.count(container);
         }
-        let ended = container.pointer("/state/terminated").filter(|t| !t.is_null());
+        let ended = container.at("/state/terminated").filter(|t| !t.is_null());
         let waiting = text(container, "/state/waiting/reason");
         match ended {
             Some(ended) if number(ended, "/exitCode") == 0 => continue,
@@ -123,7 +154,7 @@ fn main_containers(pod: &Value, sum: &mut Summary) {
     for container in items(pod, "/status/containerStatuses").rev() {
         sum.count(container);
         let waiting = text(container, "/state/waiting/reason");
-        let ended = container.pointer("/state/terminated").filter(|t| !t.is_null());
+        let ended = container.at("/state/terminated").filter(|t| !t.is_null());
         if !waiting.is_empty() {
             sum.status = waiting.into();
         } else if let Some(ended) = ended {

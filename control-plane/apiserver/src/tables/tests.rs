@@ -6,9 +6,36 @@ use super::*;
 
 fn cells(group: &str, plural: &str, object: Value) -> Vec<String> {
     let now = "2026-01-02T00:00:00Z".parse().unwrap();
-    let printer = Printer(Columns::Builtin(builtin(group, plural).unwrap()));
+    let printer = Printer::builtin(builtin(group, plural).unwrap(), group, plural);
+    assert_same_row(&printer, &object);
     let row = printer.row(&object, IncludeObject::None, "v1", now);
     row["cells"].as_array().unwrap().iter().map(|c| cell::plain(Some(c))).collect()
+}
+
+/// Checks that the row written from an object's text equals the row of its full tree.
+pub(super) fn assert_same_row(printer: &Printer, object: &Value) {
+    let now: Timestamp = "2026-01-02T00:00:00Z".parse().unwrap();
+    for include in [IncludeObject::None, IncludeObject::Metadata, IncludeObject::Object] {
+        for stored in [object.to_string(), format!("{object:#}")] {
+            let mut out = Vec::new();
+            printer.write_row(&mut out, stored.as_bytes(), include, "v1", now).unwrap();
+            let written: Value = serde_json::from_slice(&out).unwrap();
+            assert_eq!(written, printer.row(object, include, "v1", now), "{stored}");
+        }
+    }
+}
+
+#[test]
+fn a_pod_row_parses_only_the_fields_of_its_columns() {
+    let object = json!({"metadata": {"name": "p", "managedFields": [{"manager": "m"}]},
+        "spec": {"containers": [{"name": "c", "env": [{"name": "]"}]}], "readinessGates": [{"conditionType": "x"}]},
+        "status": {"podIP": "10.0.0.1", "nominatedNodeName": "n", "conditions": [{"type": "x", "status": "True"}],
+            "initContainerStatuses": [{"restartCount": 1, "lastState": {"terminated": {"finishedAt": "2026-01-01T23:58:30Z"}}}]}});
+    let printer = Printer::builtin(builtin("", "pods").unwrap(), "", "pods");
+    assert_same_row(&printer, &object);
+    let selected = printer.selection.parse(&object.to_string()).unwrap();
+    assert_eq!(selected["metadata"], json!({"name": "p"}));
+    assert_eq!(selected["spec"]["containers"], json!([{"name": "c"}]));
 }
 
 fn meta(name: &str) -> Value {
@@ -211,6 +238,29 @@ fn every_builtin_table_fills_its_cells_for_an_empty_object() {
     ] {
         for (group, plural, columns) in tables {
             assert_eq!(cells(group, plural, json!({})).len(), columns.len(), "{plural}");
+            assert_same_row(
+                &Printer::builtin(columns, group, plural),
+                &json!({"metadata": meta("a"), "window": "15s"}),
+            );
         }
+    }
+}
+
+#[test]
+fn rows_are_canonical_wherever_the_metadata_is() {
+    let (printer, now) = (Printer::builtin(DEFAULT, "example.com", "widgets"), Timestamp::UNIX_EPOCH);
+    let metadata = r#""metadata":{"resourceVersion":"7","annotations":{"a":"\"}\\"},"name":"real"}"#;
+    // In an object converted from another version, user data can precede the metadata.
+    for before in [
+        r#""a":{"metadata":{"name":"fake"}}"#,
+        r#""a":["\"],\"metadata\":{}"]"#,
+        r#""a":["\\","]"]"#,
+        r#""a\"metadata":{"name":"fake"}"#,
+    ] {
+        let (stored, mut out) = (["{", before, ",", metadata, "}"].concat(), Vec::new());
+        printer.write_row(&mut out, stored.as_bytes(), IncludeObject::Metadata, "v1", now).unwrap();
+        let object: Value = serde_json::from_str(&stored).unwrap();
+        let row = printer.row(&object, IncludeObject::Metadata, "v1", now);
+        assert_eq!(String::from_utf8(out).unwrap(), api::json::canonical(&row), "{stored}");
     }
 }

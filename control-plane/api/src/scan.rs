@@ -1,0 +1,199 @@
+//! Reads parts of a stored object without parsing the rest.
+//!
+//! The input must be valid JSON, because skipped values are not validated. Whitespace between tokens or an escaped key can
+//! make a function return `None`; the caller then parses the whole object.
+
+use serde::{Deserialize, de::IgnoredAny};
+use serde_json::{Map, Value};
+
+/// The fields of an object to parse. A path that passes through a list applies to each item.
+#[derive(Clone, Debug)]
+pub struct Selection {
+    /// Whether fields that are not listed in `fields` are parsed.
+    keep: bool,
+    fields: Vec<(String, Selection)>,
+}
+
+impl Selection {
+    /// Selects only the fields at `paths`.
+    pub fn only<'a, P: IntoIterator<Item = &'a str>>(paths: impl IntoIterator<Item = P>) -> Self {
+        let mut selection = Self::leaf(false);
+        for path in paths {
+            selection.set(path.into_iter(), true);
+        }
+        selection
+    }
+
+    /// Selects everything but the field at `path`.
+    pub fn except(path: &[&str]) -> Self {
+        let mut selection = Self::leaf(true);
+        selection.set(path.iter().copied(), false);
+        selection
+    }
+
+    /// Parses the selected fields of `object`.
+    pub fn parse(&self, object: &str) -> Option<Value> {
+        self.value(object).map(|(value, _)| value)
+    }
+
+    fn leaf(keep: bool) -> Self {
+        Self { keep, fields: Vec::new() }
+    }
+
+    fn set<'a>(&mut self, mut path: impl Iterator<Item = &'a str>, keep: bool) {
+        match path.next() {
+            None => *self = Self::leaf(keep),
+            // A shorter path already covers this one.
+            Some(_) if self.keep == keep => {}
+            Some(key) => {
+                let at = self.fields.iter().position(|(name, _)| name == key).unwrap_or(self.fields.len());
+                if at == self.fields.len() {
+                    self.fields.push((key.to_owned(), Self::leaf(!keep)));
+                }
+                self.fields[at].1.set(path, keep);
+            }
+        }
+    }
+
+    fn value<'t>(&self, text: &'t str) -> Option<(Value, &'t str)> {
+        if text.starts_with('{') {
+            return self.object(text);
+        }
+        if !text.starts_with("[{") {
+            return parse(text);
+        }
+        let (mut items, mut rest) = (Vec::new(), text);
+        while let Some(next) = rest.strip_prefix(['[', ',']) {
+            let (item, after) = self.object(next)?;
+            items.push(item);
+            rest = after;
+        }
+        Some((Value::Array(items), rest.strip_prefix(']')?))
+    }
+
+    fn object<'t>(&self, text: &'t str) -> Option<(Value, &'t str)> {
+        let mut map = Map::new();
+        let rest = each_field(text, |key, text| {
+            let field = self.fields.iter().find(|(name, _)| name == key).map(|(_, field)| field);
+            let (value, rest) = match field {
+                Some(field) if !field.fields.is_empty() => field.value(text)?,
+                _ if field.unwrap_or(self).keep => parse(text)?,
+                _ => return skip(text),
+            };
+            map.insert(key.to_owned(), value);
+            Some(rest)
+        })?;
+        Some((Value::Object(map), rest))
+    }
+}
+
+/// Returns the JSON text of the object's `metadata`, and passes the key and text of each of its fields to `visit`.
+pub fn metadata<'t>(object: &'t str, mut visit: impl FnMut(&'t str, &'t str)) -> Option<&'t str> {
+    let text = seek_metadata(object)?;
+    let rest = each_field(text, |key, text| {
+        let rest = skip(text)?;
+        visit(key, &text[..text.len() - rest.len()]);
+        Some(rest)
+    })?;
+    Some(&text[..text.len() - rest.len()])
+}
+
+/// Returns the rest of `object`, starting at the value of `metadata`.
+pub(crate) fn seek_metadata(object: &str) -> Option<&str> {
+    let mut rest = object.strip_prefix('{')?;
+    loop {
+        let (key, text) = split_key(rest)?;
+        if key == "metadata" {
+            return Some(text);
+        }
+        rest = skip(text)?.strip_prefix(',')?;
+    }
+}
+
+/// Consumes the leading object. `consume` receives a key and the text after it, and returns the text after the value.
+fn each_field<'t>(
+    text: &'t str,
+    mut consume: impl FnMut(&'t str, &'t str) -> Option<&'t str>,
+) -> Option<&'t str> {
+    let mut rest = text.strip_prefix('{')?;
+    while !rest.starts_with('}') {
+        let (key, value) = split_key(rest.strip_prefix(',').unwrap_or(rest))?;
+        rest = consume(key, value)?;
+    }
+    rest.strip_prefix('}')
+}
+
+fn split_key(text: &str) -> Option<(&str, &str)> {
+    let text = text.strip_prefix('"')?;
+    let (key, rest) = text.split_at(memchr::memchr2(b'"', b'\\', text.as_bytes())?);
+    Some((key, rest.strip_prefix("\":")?))
+}
+
+/// Returns the leading value and the text after it.
+fn parse<'t, T: Deserialize<'t>>(text: &'t str) -> Option<(T, &'t str)> {
+    let mut values = serde_json::Deserializer::from_str(text).into_iter::<T>();
+    let value = values.next()?.ok()?;
+    Some((value, text.get(values.byte_offset()..)?))
+}
+
+/// Returns the text after the leading value.
+fn skip(text: &str) -> Option<&str> {
+    skip_list(text).or_else(|| parse::<IgnoredAny>(text).map(|(_, rest)| rest))
+}
+
+/// Skips a list by jumping from bracket to bracket. Most bytes of a pod are in lists with few brackets, such as `env` and
+/// `managedFields`. Gives up at an escaped backslash, after which `\"` may end a string.
+fn skip_list(text: &str) -> Option<&str> {
+    if !text.starts_with('[') {
+        return None;
+    }
+    let bytes = text.as_bytes();
+    let (mut depth, mut from, mut in_string) = (0_usize, 0_usize, 0_u8);
+    for at in memchr::memchr2_iter(b'[', b']', bytes) {
+        let mut ambiguous = 0_u8;
+        // This loop has no branches so that the compiler can vectorize it.
+        for (&before, &byte) in bytes[from..at].iter().zip(&bytes[from + 1..]) {
+            in_string ^= u8::from(before != b'\\') & u8::from(byte == b'"');
+            ambiguous |= u8::from(before == b'\\') & u8::from(byte == b'\\');
+        }
+        from = at;
+        match bytes[at] {
+            _ if ambiguous != 0 => return None,
+            _ if in_string != 0 => {}
+            b'[' => depth += 1,
+            _ if depth == 1 => return text.get(at + 1..),
+            _ => depth -= 1,
+        }
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_skipped_list_ends_at_its_own_bracket() {
+        let alphabet = ["[", "]", "\"", "\\", "\n", "é"];
+        for number in 0..6_usize.pow(4) {
+            let string: String = (0..4).map(|place| alphabet[number / 6_usize.pow(place) % 6]).collect();
+            let text = format!("{},[]]", json!([string, [[], {"a": [string]}], "]"]));
+            assert_eq!(skip(&text), Some(",[]]"), "{text}");
+            assert_eq!(skip_list(&text).is_none(), string.contains('\\'), "{text}");
+        }
+    }
+
+    #[test]
+    fn only_selected_fields_are_parsed() {
+        let text = r#"{"a":[{"b":1,"c":[2]},{}],"d":{"e":true,"f":"g"},"h":null}"#;
+        let only = |paths: &[&str]| Selection::only(paths.iter().map(|path| path.split('.'))).parse(text);
+        assert_eq!(only(&["a.b", "h.i", "j"]), Some(json!({"a": [{"b": 1}, {}], "h": null})));
+        for paths in [["d", "d.e"], ["d.e", "d"], ["d.e", "d.f"]] {
+            assert_eq!(only(&paths), Some(json!({"d": {"e": true, "f": "g"}})));
+        }
+        let expected = json!({"a": [{"b": 1, "c": [2]}, {}], "d": {"f": "g"}, "h": null});
+        assert_eq!(Selection::except(&["d", "e"]).parse(text), Some(expected));
+    }
+}
