@@ -14,11 +14,11 @@ use super::wire::Writer;
 use crate::GroupVersionKind;
 use crate::schema::{Field, Format, Shape, Table, TypeId};
 
-const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
+pub(super) const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
 const LIST_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ListMeta";
 
 /// Number of `metadata` in every kind.
-const METADATA: u32 = 1;
+pub(super) const METADATA: u32 = 1;
 /// Number of `items` in every list.
 pub(super) const ITEMS: u32 = 2;
 

@@ -6,7 +6,7 @@
 
 use serde::de::{Deserialize as _, DeserializeSeed as _, IgnoredAny};
 
-use super::encode::{EncodeError, Encoder, ITEMS, Value, field_value, value};
+use super::encode::{EncodeError, Encoder, ITEMS, METADATA, OBJECT_META, Value, field_value, value};
 use super::wire::Writer;
 use crate::schema::{Field, Shape, Table, TypeId};
 
@@ -29,11 +29,13 @@ impl<'a> ItemWriter<'a> {
 
     /// Writes the same as [`Encoder::item`].
     pub fn item(&mut self, out: &mut Writer, json: &[u8]) -> Result<(), EncodeError> {
-        if let Some(ty) = self.encoder.whole_type()
-            && let Ok(text) = std::str::from_utf8(json)
-        {
+        if let Ok(text) = std::str::from_utf8(json) {
             let (start, item) = (out.len(), out.begin(ITEMS));
-            if self.previous.object(out, text, ty, 0).is_some() {
+            let rest = match self.encoder.whole_type() {
+                Some(ty) => self.previous.object(out, text, ty, 0),
+                None => self.previous.metadata(out, text),
+            };
+            if rest.is_some() {
                 out.end(item);
                 return Ok(());
             }
@@ -56,6 +58,12 @@ struct Previous {
 }
 
 impl Previous {
+    /// Writes only the metadata of an object, and does not read past it.
+    fn metadata<'t>(&mut self, out: &mut Writer, object: &'t str) -> Option<&'t str> {
+        let ty = Table::builtin().by_name(OBJECT_META)?;
+        self.value(value(out, &[METADATA], ty), crate::scan::seek_metadata(object)?, 0)
+    }
+
     fn value<'t>(&mut self, to: Value<'_>, text: &'t str, depth: usize) -> Option<&'t str> {
         let Value { out, path, ty, is_message } = to;
         if !self.json.is_empty()
@@ -197,7 +205,15 @@ mod tests {
 
     #[test]
     fn items_are_the_same_bytes_as_when_each_is_written_alone() {
-        let encoder = pods();
+        assert_same_bytes(pods());
+    }
+
+    #[test]
+    fn metadata_items_are_the_same_bytes_as_when_each_is_written_alone() {
+        assert_same_bytes(Encoder::partial("v1"));
+    }
+
+    fn assert_same_bytes(encoder: Encoder) {
         let (mut writer, mut together, mut alone) =
             (ItemWriter::new(&encoder), Writer::default(), Writer::default());
         for number in 0..100 {

@@ -80,9 +80,8 @@ impl Form {
                 }
             },
             Self::Metadata(version) => {
-                let read: OnlyMetadata<'_> = serde_json::from_slice(object).map_err(Status::internal)?;
                 let head = r#"{"kind":"PartialObjectMetadata","apiVersion":"meta.k8s.io/"#;
-                let metadata = read.metadata.map_or("{}", RawValue::get);
+                let metadata = metadata_text(object)?;
                 for part in [head, version, r#"","metadata":"#, metadata, "}"] {
                     out.extend_from_slice(part.as_bytes());
                 }
@@ -94,6 +93,15 @@ impl Form {
         }
         Ok(())
     }
+}
+
+fn metadata_text(object: &[u8]) -> Result<&str, Status> {
+    let object = std::str::from_utf8(object).map_err(Status::internal)?;
+    if let Some(metadata) = api::scan::metadata(object, |_, _| {}) {
+        return Ok(metadata);
+    }
+    let read: OnlyMetadata<'_> = serde_json::from_str(object).map_err(Status::internal)?;
+    Ok(read.metadata.map_or("{}", RawValue::get))
 }
 
 impl Rows {
