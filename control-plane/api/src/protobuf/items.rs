@@ -14,21 +14,28 @@ use crate::schema::{Field, Shape, Table, TypeId};
 const DEPTH_MAX: usize = 6;
 /// Items of a nested list that are remembered each for itself. Further ones share the last place.
 const LIST_ITEMS_MAX: usize = 16;
+/// Bytes of input after which the remembered values are dropped, which bounds their memory.
+const INPUT_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// Writes items of one list. It keeps a copy of what it has written for each level, so use one for a bounded part of the list.
+/// Writes the items of one list.
 pub struct ItemWriter<'a> {
     encoder: &'a Encoder,
     previous: Previous,
+    input_bytes: usize,
 }
 
 impl<'a> ItemWriter<'a> {
     /// For the objects of this encoder.
     pub fn new(encoder: &'a Encoder) -> Self {
-        Self { encoder, previous: Previous::default() }
+        Self { encoder, previous: Previous::default(), input_bytes: 0 }
     }
 
     /// Writes the same as [`Encoder::item`].
     pub fn item(&mut self, out: &mut Writer, json: &[u8]) -> Result<(), EncodeError> {
+        if self.input_bytes > INPUT_BYTES_MAX {
+            *self = Self::new(self.encoder);
+        }
+        self.input_bytes += json.len();
         if let Ok(text) = std::str::from_utf8(json) {
             let (start, item) = (out.len(), out.begin(ITEMS));
             let rest = match self.encoder.whole_type() {
@@ -90,8 +97,10 @@ impl Previous {
             _ => parse(text, Some(Value { out: &mut *out, path, ty, is_message }))?,
         };
         self.json.clear();
+        // No two items have the same metadata.
+        let is_unique = depth == 0 && matches!(path, [METADATA]);
         // A number may be the beginning of a longer one.
-        if !text.starts_with(|first: char| first == '-' || first.is_ascii_digit()) {
+        if !is_unique && !text.starts_with(|first: char| first == '-' || first.is_ascii_digit()) {
             self.json.push_str(&text[..text.len() - rest.len()]);
             self.encoded.clear();
             self.encoded.extend_from_slice(out.since(start));

@@ -26,6 +26,11 @@ impl Writer {
         Self { out: bytes.to_vec() }
     }
 
+    /// An empty message with room for `bytes`.
+    pub fn with_capacity(bytes: usize) -> Self {
+        Self { out: Vec::with_capacity(bytes) }
+    }
+
     /// The message.
     pub fn finish(self) -> Vec<u8> {
         self.out

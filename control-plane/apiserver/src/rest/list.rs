@@ -105,25 +105,27 @@ struct Pieces {
     state: State,
 }
 
-impl Pieces {
-    /// The bytes of the objects that fill the next frame, so that it is not copied while it grows.
-    fn frame_bytes(&self) -> usize {
-        let mut bytes = 0;
-        for item in &self.items[self.next..] {
-            if bytes >= limits::LIST_FRAME_BYTES {
-                break;
-            }
-            bytes += item.json.len();
+/// The capacity for a frame that starts with `items`, so that it is rarely copied while it grows.
+fn frame_bytes(items: &[Arc<Encoded>]) -> usize {
+    // The last item of a frame crosses the limit.
+    const ENOUGH_BYTES: usize = limits::LIST_FRAME_BYTES + limits::LIST_FRAME_BYTES / 8;
+    let mut bytes = 0;
+    for item in items {
+        if bytes >= ENOUGH_BYTES {
+            break;
         }
-        bytes
+        bytes += item.json.len();
     }
+    bytes
+}
 
+impl Pieces {
     fn next_frame(&mut self) -> Option<Bytes> {
         if self.state == State::Done {
             return None;
         }
         let now = jiff::Timestamp::now();
-        let mut frame = Vec::with_capacity(self.head.len() + self.frame_bytes());
+        let mut frame = Vec::with_capacity(self.head.len() + frame_bytes(&self.items[self.next..]));
         if self.state == State::Head {
             frame.append(&mut self.head);
             self.state = State::Items;
@@ -211,15 +213,18 @@ fn put_yaml(out: &mut Vec<u8>, json: &[u8]) -> Result<(), BoxError> {
 
 /// Cuts the items of a list in protobuf into frames of bounded size.
 struct Items {
-    encoder: protobuf::Encoder,
     items: Vec<Arc<Encoded>>,
     next: usize,
 }
 
 impl Items {
-    fn next_frame(&mut self) -> Result<Option<Bytes>, protobuf::EncodeError> {
-        let mut frame = protobuf::wire::Writer::default();
-        let mut writer = protobuf::ItemWriter::new(&self.encoder);
+    fn next_frame(
+        &mut self,
+        writer: &mut protobuf::ItemWriter<'_>,
+    ) -> Result<Option<Bytes>, protobuf::EncodeError> {
+        // The metadata of a large object needs far less than its JSON.
+        let capacity = frame_bytes(&self.items[self.next..]).min(2 * limits::LIST_FRAME_BYTES);
+        let mut frame = protobuf::wire::Writer::with_capacity(capacity);
         while let Some(item) = self.items.get(self.next).filter(|_| frame.len() < limits::LIST_FRAME_BYTES) {
             writer.item(&mut frame, &item.json.bytes())?;
             self.next += 1;
@@ -242,9 +247,10 @@ async fn in_protobuf(row: &Resource, wanted: Wanted, listed: Listed) -> Reply {
             (encoder, row.api_version(), row.list_kind.as_str())
         }
     };
-    let mut items = Items { encoder, items: listed.items, next: 0 };
+    let mut items = Items { items: listed.items, next: 0 };
+    let mut writer = protobuf::ItemWriter::new(&encoder);
     let (mut kept, mut kept_until, mut length) = (Vec::new(), 0, 0);
-    while let Some(frame) = items.next_frame().map_err(Status::internal)? {
+    while let Some(frame) = items.next_frame(&mut writer).map_err(Status::internal)? {
         length += frame.len();
         if length <= limits::LIST_KEPT_BYTES_MAX {
             kept.push(frame);
@@ -253,6 +259,7 @@ async fn in_protobuf(row: &Resource, wanted: Wanted, listed: Listed) -> Reply {
         // Others wait for this thread, too.
         tokio::task::yield_now().await;
     }
+    drop(writer);
     items.next = kept_until;
     let (head, tail) =
         protobuf::around_items(&api_version, kind, &metadata, length).map_err(Status::internal)?;
@@ -260,7 +267,10 @@ async fn in_protobuf(row: &Resource, wanted: Wanted, listed: Listed) -> Reply {
         let whole = [head.as_slice(), kept.concat().as_slice(), tail].concat();
         return Ok(reply::bytes(200, protobuf::MEDIA_TYPE, whole));
     }
-    let again = std::iter::from_fn(move || items.next_frame().map_err(BoxError::from).transpose());
+    // One writer per frame, so that a slow client does not pin its memory.
+    let again = std::iter::from_fn(move || {
+        items.next_frame(&mut protobuf::ItemWriter::new(&encoder)).map_err(BoxError::from).transpose()
+    });
     let frames = std::iter::once(Bytes::from(head)).chain(kept).map(Ok);
     let frames = frames.chain(again).chain(std::iter::once(Ok(Bytes::from_static(tail))));
     Ok(reply::stream(protobuf::MEDIA_TYPE, stream::iter(frames)))
