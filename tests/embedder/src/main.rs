@@ -6,6 +6,7 @@ mod controller;
 mod json;
 mod process;
 mod scheduler;
+mod simulation;
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -38,7 +39,6 @@ type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error>>;
 const STEP_MAX: Duration = Duration::from_secs(120);
 
 fn main() -> Result {
-    process::record_logs();
     let mut failed = Vec::new();
     let mut check =
         |name: &'static str, check: &dyn Fn() -> Result| match catch_unwind(AssertUnwindSafe(check)) {
@@ -46,6 +46,9 @@ fn main() -> Result {
             Ok(Err(error)) => failed.push(format!("{name}: {error:?}")),
             Err(_) => failed.push(format!("{name}: panicked")),
         };
+    // First, because its child process repeats everything before it.
+    check("simulation", &simulation::the_controller_survives_one_seed);
+    process::record_logs();
     check("failover", &plugins_work_and_fail_over);
     {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
