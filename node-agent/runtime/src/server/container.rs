@@ -449,6 +449,15 @@ fn stop_signal(text: &str) -> Result<i32> {
     }
     let upper = text.to_ascii_uppercase();
     let name = if upper.starts_with("SIG") { upper } else { format!("SIG{upper}") };
+    // The numbers are glibc's, as in containerd.
+    for (prefix, base) in [("SIGRTMIN", 34), ("SIGRTMAX", 64)] {
+        let offset = name
+            .strip_prefix(prefix)
+            .and_then(|rest| if rest.is_empty() { Some(0) } else { rest.parse::<i8>().ok() });
+        if let Some(number @ 34..=64) = offset.map(|offset| base + i32::from(offset)) {
+            return Ok(number);
+        }
+    }
     name.parse::<Signal>()
         .map(|signal| signal as i32)
         .map_err(|_| Error::Image(format!("the image's stop signal {text:?} does not exist")))
@@ -470,9 +479,12 @@ mod tests {
 
     #[test]
     fn stop_signals_are_names_or_numbers() {
-        for (text, expect) in [("", 15), ("SIGQUIT", 3), ("int", 2), ("9", 9)] {
+        for (text, expect) in
+            [("", 15), ("SIGQUIT", 3), ("int", 2), ("9", 9), ("SIGRTMIN+3", 37), ("RTMAX", 64)]
+        {
             assert_eq!(stop_signal(text).unwrap(), expect, "{text:?}");
         }
         assert!(stop_signal("SIGNONSENSE").is_err());
+        assert!(stop_signal("SIGRTMAX+1").is_err());
     }
 }

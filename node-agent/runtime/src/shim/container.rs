@@ -2,7 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::fs;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
@@ -12,6 +12,8 @@ use libcontainer::container::Container as Library;
 use libcontainer::container::builder::ContainerBuilder;
 use libcontainer::error::LibcontainerError;
 use libcontainer::syscall::syscall::SyscallType;
+use nix::errno::Errno;
+use nix::libc;
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::answer::Answer;
@@ -158,14 +160,17 @@ impl Container {
         clients.retain(|client| client.try_send((kind, bytes.clone())).is_ok());
     }
 
+    #[expect(unsafe_code, reason = "rustix cannot send real-time signals")]
     fn signal(&self, signal: i32) -> Result<()> {
         if self.state.borrow().phase == Phase::Exited {
             return Ok(());
         }
-        let signal = rustix::process::Signal::from_named_raw(signal)
-            .ok_or_else(|| Error::Invalid(format!("there is no signal {signal}")))?;
-        match rustix::process::pidfd_send_signal(self.process(), signal) {
-            Ok(()) | Err(rustix::io::Errno::SRCH) => Ok(()),
+        let (process, info) = (self.process(), std::ptr::null::<libc::siginfo_t>());
+        // SAFETY: the descriptor is open, and without `info` the call reads no memory.
+        let sent =
+            unsafe { libc::syscall(libc::SYS_pidfd_send_signal, process.as_raw_fd(), signal, info, 0) };
+        match Errno::result(sent) {
+            Ok(_) | Err(Errno::ESRCH) => Ok(()),
             Err(error) => Err(Error::system("sending a signal")(error)),
         }
     }
