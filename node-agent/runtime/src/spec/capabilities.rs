@@ -111,12 +111,11 @@ pub fn decide(security: &LinuxContainerSecurityContext, available: &Available) -
     if security.privileged {
         chosen = ALL.iter().copied().collect();
     } else if let Some(wish) = &security.capabilities {
-        let drops_all = wish.drop_capabilities.iter().any(|name| is_all(name));
-        if drops_all {
-            chosen.clear();
-        }
         if wish.add_capabilities.iter().any(|name| is_all(name)) {
             chosen = ALL.iter().copied().collect();
+        }
+        if wish.drop_capabilities.iter().any(|name| is_all(name)) {
+            chosen.clear();
         }
         for name in wish.add_capabilities.iter().filter(|name| !is_all(name)) {
             chosen.insert(known(name)?);
@@ -175,6 +174,7 @@ mod tests {
         assert_eq!(effective(&[], &[]).len(), DEFAULT.len());
         assert_eq!(effective(&["NET_ADMIN"], &["ALL"]), ["CAP_NET_ADMIN"]);
         assert_eq!(effective(&["ALL"], &["SYS_ADMIN"]).len(), ALL.len() - 1);
+        assert!(effective(&["ALL"], &["ALL"]).is_empty());
         assert!(effective(&["cap_sys_time"], &[]).contains(&"CAP_SYS_TIME".to_string()));
     }
 
