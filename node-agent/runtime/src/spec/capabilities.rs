@@ -117,9 +117,8 @@ pub fn decide(security: &LinuxContainerSecurityContext, available: &Available) -
         if wish.drop_capabilities.iter().any(|name| is_all(name)) {
             chosen.clear();
         }
-        for name in wish.add_capabilities.iter().filter(|name| !is_all(name)) {
-            chosen.insert(known(name)?);
-        }
+        // An unknown name grants nothing, as in runc. Dropping one is an error: the intended capability would remain.
+        chosen.extend(wish.add_capabilities.iter().filter_map(|name| known(name).ok()));
         for name in wish.drop_capabilities.iter().filter(|name| !is_all(name)) {
             chosen.remove(known(name)?);
         }
@@ -175,6 +174,7 @@ mod tests {
         assert_eq!(effective(&["NET_ADMIN"], &["ALL"]), ["CAP_NET_ADMIN"]);
         assert_eq!(effective(&["ALL"], &["SYS_ADMIN"]).len(), ALL.len() - 1);
         assert!(effective(&["ALL"], &["ALL"]).is_empty());
+        assert_eq!(effective(&["UNKNOWN"], &[]).len(), DEFAULT.len());
         assert!(effective(&["cap_sys_time"], &[]).contains(&"CAP_SYS_TIME".to_string()));
     }
 
