@@ -452,7 +452,7 @@ fn refuse_linked_devices(root: &Path) -> Result<()> {
 }
 
 /// The working directory must exist; images may name one that does not. Links in the image cannot lead out of it.
-fn make_directory(root: &Path, directory: &str) {
+pub fn make_directory(root: &Path, directory: &str) {
     use rustix::fs::{Mode, OFlags, ResolveFlags};
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;

@@ -30,6 +30,7 @@ use rustix::thread::LinkNameSpaceType;
 use serde_json::{Value, json};
 
 use super::answer::Answer;
+use super::container::make_directory;
 use super::io::pipe;
 use super::labels::Transition;
 use super::overmounts::Overmounts;
@@ -185,7 +186,10 @@ impl Executor for First {
     /// The library calls this inside the new root, before it says that the container is created. So nobody sees the mounts unfinished.
     fn validate(&self, _: &Spec) -> std::result::Result<(), ExecutorValidationError> {
         let mounted = self.propagation.apply().and_then(|()| self.overmounts.apply());
-        mounted.map_err(|error| ExecutorValidationError::ArgValidationError(error.chain()))
+        mounted.map_err(|error| ExecutorValidationError::ArgValidationError(error.chain()))?;
+        // A volume may hide the directory that the shim created in the image.
+        make_directory(Path::new("/"), &self.process.cwd.to_string_lossy());
+        Ok(())
     }
 }
 

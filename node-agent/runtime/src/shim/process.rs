@@ -27,7 +27,8 @@ pub struct Process {
     args: Vec<String>,
     #[serde(default)]
     env: Vec<String>,
-    cwd: PathBuf,
+    /// The working directory.
+    pub cwd: PathBuf,
     user: User,
     #[serde(default)]
     capabilities: Capabilities,

@@ -89,3 +89,17 @@ fn only_the_nvidia_handler_injects_visible_gpus() {
         node.runtime.run_pod_sandbox(request).await.unwrap_err();
     });
 }
+
+#[test]
+fn a_working_directory_is_created_inside_a_volume() {
+    on_a_node("cwd", async |node| {
+        let pod = node.run_pod(&node.pod("cwd")).await;
+        let mounts = vec![host_mount("/volume", &node.path("volume"))];
+        let config =
+            ContainerConfig { mounts, working_dir: "/volume/a/b".into(), ..shell("main", ": >file") };
+        let id = node.run_container(&pod, config).await;
+        assert_eq!(node.wait_exited(&id).await.exit_code, 0);
+        assert!(node.path("volume/a/b/file").exists());
+        node.remove_pod(&pod).await;
+    });
+}
