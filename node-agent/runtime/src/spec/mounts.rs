@@ -44,7 +44,9 @@ pub fn document(request: &Request<'_>, privileged: bool) -> Result<Vec<Value>> {
         mount("/sys/fs/cgroup", "cgroup", "cgroup", &["nosuid", "noexec", "nodev", "relatime", sys]),
         bind("/dev/shm", &around.shm, &["rbind", "rprivate", "rw"]),
     ];
-    let files = around.etc_files.iter().map(|(file, target)| bind(target, file, &["bind", "rprivate", "rw"]));
+    let access = if request.security().readonly_rootfs { "ro" } else { "rw" };
+    let files =
+        around.etc_files.iter().map(|(file, target)| bind(target, file, &["bind", "rprivate", access]));
     let mut all: Vec<Value> = base
         .into_iter()
         .chain(files)

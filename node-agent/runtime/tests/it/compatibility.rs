@@ -103,3 +103,15 @@ fn a_working_directory_is_created_inside_a_volume() {
         node.remove_pod(&pod).await;
     });
 }
+
+#[test]
+fn a_read_only_root_includes_the_hostname_file() {
+    on_a_node("etc", async |node| {
+        let pod = node.run_pod(&node.pod("etc")).await;
+        let security = LinuxContainerSecurityContext { readonly_rootfs: true, ..Default::default() };
+        let script = "test -f /etc/hostname && ! (echo >/etc/hostname)";
+        let id = node.run_container(&pod, with(shell("main", script), security)).await;
+        assert_eq!(node.wait_exited(&id).await.exit_code, 0);
+        node.remove_pod(&pod).await;
+    });
+}
