@@ -211,6 +211,10 @@ impl Request<'_> {
 /// Kubernetes' rules for what runs: `command` replaces the entry point and the image's arguments, `args` the arguments.
 fn command_line(config: &ContainerConfig, image: &Defaults) -> Result<Vec<String>> {
     let mut line = if config.command.is_empty() { image.entrypoint.clone() } else { config.command.clone() };
+    // `ENTRYPOINT [""]` resets the entry point of the base image.
+    if config.command.is_empty() && line == [""] {
+        line.clear();
+    }
     if !config.args.is_empty() {
         line.extend(config.args.iter().cloned());
     } else if config.command.is_empty() {
