@@ -171,14 +171,11 @@ impl Request<'_> {
         if self.config.tty {
             all.push("TERM=xterm".into());
         }
-        let home = match (self.user.home.as_str(), self.user.uid) {
-            ("", 0) => "/root",
-            ("", _) => "/",
-            (home, _) => home,
-        };
+        let home = if self.user.home.is_empty() { "/" } else { self.user.home.as_str() };
         all.push(format!("HOME={home}"));
         let given = self.config.envs.iter().map(|env| format!("{}={}", env.key, env.value));
         for entry in self.image.env.iter().cloned().chain(given) {
+            let entry = if entry == "HOME=" { format!("HOME={home}") } else { entry };
             let key = entry.split('=').next().unwrap_or_default();
             match all.iter_mut().find(|old| old.split('=').next() == Some(key)) {
                 Some(old) => *old = entry,
