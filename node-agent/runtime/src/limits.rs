@@ -85,6 +85,9 @@ pub const SYMLINKS_MAX: usize = 40;
 /// Bytes of a `/etc/passwd` or `/etc/group` that is searched for a user.
 pub const PASSWD_BYTES_MAX: u64 = 4 << 20;
 
+/// Path components that are resolved to find an image's `/etc/passwd` or `/etc/group`. This ends a loop of links.
+pub const PASSWD_PATH_STEPS_MAX: usize = 256;
+
 /// Largest id of a user or a group, as in Kubernetes and runc.
 pub const USER_ID_MAX: u32 = i32::MAX.cast_unsigned();
 

@@ -5,11 +5,10 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use proto::cri::{LinuxContainerSecurityContext, SupplementalGroupsPolicy};
-use rustix::fs::{Mode, OFlags, ResolveFlags};
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, Result};
-use crate::limits::{PASSWD_BYTES_MAX, USER_ID_MAX};
+use crate::limits::{PASSWD_BYTES_MAX, PASSWD_PATH_STEPS_MAX, USER_ID_MAX};
 
 /// A resolved identity.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -121,9 +120,9 @@ fn checked(id: i64) -> Result<u32> {
     })
 }
 
-/// The file as containers will see it: from the topmost layer that has it. Links cannot lead out of a layer.
+/// The file as containers will see it.
 fn read(layers: &[PathBuf], path: &str) -> String {
-    layers.iter().find_map(|layer| open(layer, path)).map_or_else(String::new, |file| {
+    find(layers, path).and_then(|path| File::open(path).ok()).map_or_else(String::new, |file| {
         let mut bytes = Vec::new();
         // Half a file still names the users it names.
         let _ = file.take(PASSWD_BYTES_MAX).read_to_end(&mut bytes);
@@ -131,12 +130,48 @@ fn read(layers: &[PathBuf], path: &str) -> String {
     })
 }
 
-fn open(layer: &Path, path: &str) -> Option<File> {
-    let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NONBLOCK;
-    let root = File::open(layer).ok()?;
-    let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
-    let file = File::from(rustix::fs::openat2(&root, path, flags, Mode::empty(), resolve).ok()?);
-    file.metadata().is_ok_and(|metadata| metadata.is_file()).then_some(file)
+/// Resolves a path to a regular file as overlayfs will. Links are followed here, never by the kernel, so they cannot leave the image.
+fn find(layers: &[PathBuf], path: &str) -> Option<PathBuf> {
+    // For the root and each directory entered so far, the layers' directories that are merged into it.
+    let mut entered = vec![layers.to_vec()];
+    let mut remaining: Vec<String> = path.rsplit('/').map(String::from).collect();
+    for _ in 0..PASSWD_PATH_STEPS_MAX {
+        let name = remaining.pop()?;
+        if name == ".." && entered.len() > 1 {
+            entered.pop();
+        }
+        if matches!(name.as_str(), "" | "." | "..") {
+            continue;
+        }
+        let paths = entered.last()?.iter().map(|directory| directory.join(&name));
+        let found: Vec<_> =
+            paths.filter_map(|path| Some((path.symlink_metadata().ok()?.file_type(), path))).collect();
+        let (kind, top) = found.first()?;
+        if kind.is_symlink() {
+            let target = top.read_link().ok()?;
+            if target.is_absolute() {
+                entered.truncate(1);
+            }
+            remaining.extend(target.to_str()?.rsplit('/').map(String::from));
+        } else if kind.is_dir() {
+            let visible = found.iter().position(|(_, path)| is_opaque(path)).map_or(found.len(), |at| at + 1);
+            entered.push(
+                found
+                    .into_iter()
+                    .take(visible)
+                    .map_while(|(kind, path)| kind.is_dir().then_some(path))
+                    .collect(),
+            );
+        } else {
+            return (kind.is_file() && remaining.is_empty()).then(|| top.clone());
+        }
+    }
+    None
+}
+
+fn is_opaque(directory: &Path) -> bool {
+    let mut value = [0_u8; 1];
+    rustix::fs::lgetxattr(directory, "trusted.overlay.opaque", &mut value[..]).is_ok()
 }
 
 #[cfg(test)]
@@ -203,6 +238,25 @@ mod tests {
         };
         assert_eq!(resolve(run_as(7), "7:8").unwrap().gid, 8);
         assert_eq!(resolve(run_as(9), "7:8").unwrap().gid, 0);
+    }
+
+    #[test]
+    fn links_are_resolved_across_layers_and_stay_in_the_image() {
+        let directories = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
+        let layers = directories.each_ref().map(|directory| directory.path().to_path_buf());
+        std::fs::create_dir(layers[1].join("store")).unwrap();
+        std::fs::write(layers[1].join("store/file"), "text").unwrap();
+        for (name, target, expected) in [
+            ("absolute", "/store/file", "text"),
+            ("relative", "../../store/../absolute", "text"),
+            ("host", "../../../../../etc/passwd", ""),
+            ("loop", "loop", ""),
+        ] {
+            std::os::unix::fs::symlink(target, layers[0].join(name)).unwrap();
+            assert_eq!(read(&layers, name), expected, "{name}");
+        }
+        std::fs::write(layers[0].join("store"), "hides the directory").unwrap();
+        assert_eq!(read(&layers, "absolute"), "");
     }
 
     #[test]
