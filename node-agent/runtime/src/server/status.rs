@@ -103,11 +103,13 @@ impl Container {
             started_at: state.as_ref().map_or(0, |state| state.started_ns),
             finished_at: exited.map_or(0, |state| state.finished_ns),
             exit_code: exited.map_or(0, |state| state.exit_code),
-            image: self
-                .config
-                .image
-                .clone()
-                .map(|image| ImageSpec { user_specified_image: image.image.clone(), ..image }),
+            image: self.config.image.clone().map(|image| {
+                if image.user_specified_image.is_empty() {
+                    ImageSpec { user_specified_image: image.image.clone(), ..image }
+                } else {
+                    image
+                }
+            }),
             image_ref: self.record.image_ref.clone(),
             reason: exited.map(reason).unwrap_or_default().into(),
             message: exited.and_then(|state| state.start_error.clone()).unwrap_or_default(),

@@ -115,3 +115,15 @@ fn a_read_only_root_includes_the_hostname_file() {
         node.remove_pod(&pod).await;
     });
 }
+
+#[test]
+fn the_status_keeps_the_image_name_that_the_pod_specified() {
+    on_a_node("name", async |node| {
+        let pod = node.run_pod(&node.pod("name")).await;
+        let mut config = shell("main", "true");
+        config.image.as_mut().unwrap().user_specified_image = "app:1".into();
+        let id = node.run_container(&pod, config).await;
+        assert_eq!(node.wait_exited(&id).await.image.unwrap().user_specified_image, "app:1");
+        node.remove_pod(&pod).await;
+    });
+}
