@@ -110,7 +110,7 @@ pub struct ImageConfig {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub created: Option<String>,
     /// Defaults for its containers.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "nullable")]
     pub config: Defaults,
     /// Digests of the uncompressed layers.
     pub rootfs: RootFs,
@@ -131,7 +131,7 @@ pub struct RootFs {
 #[serde(rename_all = "PascalCase")]
 pub struct Defaults {
     /// `user[:group]`, names or numbers.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
+    #[serde(default, deserialize_with = "nullable", skip_serializing_if = "String::is_empty")]
     pub user: String,
     /// `NAME=value`.
     #[serde(default, deserialize_with = "nullable")]
@@ -143,10 +143,10 @@ pub struct Defaults {
     #[serde(default, deserialize_with = "nullable")]
     pub cmd: Vec<String>,
     /// Directory it starts in.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
+    #[serde(default, deserialize_with = "nullable", skip_serializing_if = "String::is_empty")]
     pub working_dir: String,
     /// Signal that asks it to end; empty is SIGTERM.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
+    #[serde(default, deserialize_with = "nullable", skip_serializing_if = "String::is_empty")]
     pub stop_signal: String,
     /// `port/protocol` it listens on, for information.
     #[serde(default, deserialize_with = "nullable", skip_serializing_if = "BTreeMap::is_empty")]
