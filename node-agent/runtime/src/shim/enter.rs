@@ -23,6 +23,7 @@ use std::process::Stdio;
 use rustix::thread::ThreadNameSpaceType;
 use serde::{Deserialize, Serialize};
 
+use super::container::adjust_oom_score;
 use super::io::pipe;
 use super::process::{Process, own};
 use super::users::Entrance;
@@ -46,6 +47,8 @@ pub struct Entry {
     /// The users of the pod, if they are not the host's.
     #[serde(default)]
     pub users: Option<Users>,
+    /// The container's OOM score adjustment. Older shims do not send it.
+    pub oom_score_adj: Option<i32>,
 }
 
 /// Longest message of the helper: a number, or a reason.
@@ -147,6 +150,10 @@ fn take_descriptor(number: &str) -> Result<File> {
 
 fn enter(document: &Path, container: File) -> Result<u32> {
     let entry: Entry = files::read_json(document)?;
+    if let Some(score) = entry.oom_score_adj {
+        // Before the program starts, or its first children would inherit the shim's protection from the OOM killer.
+        adjust_oom_score(std::process::id().cast_signed(), score);
+    }
     let process: Process = serde_json::from_value(entry.process).map_err(Error::parse("process document"))?;
     process.transition()?.map_or(Ok(()), |transition| transition.request())?;
     // The host's files are out of reach once the mounts are the container's.

@@ -45,7 +45,8 @@ impl Shim {
         let cgroup = container.wish.cgroup.clone();
         let (filter, users) = (container.filter.clone(), self.config.users.clone());
         let terminal = socket.as_ref().map(|(path, _)| path.clone());
-        let entry = Entry { cgroup, terminal, process: wish.process, filter, users };
+        let oom_score_adj = Some(container.wish.oom_score_adj);
+        let entry = Entry { cgroup, terminal, process: wish.process, filter, users, oom_score_adj };
         let _starting = self.begin_start();
         let started = self.enter(&container.process(), &entry, file("json"), streams).await;
         let terminal = socket.map(|(path, listener)| {
@@ -59,6 +60,7 @@ impl Shim {
             (None, Some(terminal)) => Ends::terminal(terminal)?,
             (None, None) => return Err(Error::Shim("the process has no terminal".into())),
         };
+        // After a rollback the helper may be too old to have done this.
         adjust_oom_score(pid, container.wish.oom_score_adj);
         let farewell = match (wish.kill_on_disconnect, wish.tty) {
             (true, _) => Some(rustix::process::Signal::KILL),
