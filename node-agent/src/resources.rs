@@ -210,6 +210,9 @@ fn quota(millis: i64) -> i64 {
 
 /// Upstream's formula: the more of the node's memory a container asks for, the later it is killed.
 fn oom_score_adj(pod: &Pod, container: &Container, node_memory_bytes: u64) -> i64 {
+    if spec::of(pod).priority_class_name.as_deref() == Some("system-node-critical") {
+        return OOM_GUARANTEED;
+    }
     match qos(pod) {
         Qos::Guaranteed => OOM_GUARANTEED,
         Qos::BestEffort => OOM_BEST_EFFORT,
@@ -267,6 +270,13 @@ mod tests {
         assert_eq!(mib(json!([sidecar])), 192);
         assert_eq!(mib(json!([sidecar, container("migrate", "1Gi", json!(null))])), 1088);
         assert_eq!(mib(json!([{"name": "free"}])), 0, "one without a limit has none");
+    }
+
+    #[test]
+    fn node_critical_pods_are_killed_last() {
+        let mut pod = pod(json!({}));
+        pod.spec.as_mut().unwrap().priority_class_name = Some("system-node-critical".into());
+        assert_eq!(of_container(&pod, &spec::regular(&pod)[0], 1 << 30).oom_score_adj, -997);
     }
 
     #[test]
