@@ -1,6 +1,6 @@
 //! One run of a probe.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use k8s_openapi::api::core::v1::{Container, Probe};
 use prost::Message;
@@ -8,7 +8,12 @@ use tokio::net::TcpStream;
 use tonic::codegen::http::uri::PathAndQuery;
 
 use super::http::{Get, authority, port};
-use crate::cri;
+use crate::{
+    budget::{Budget, Exceeded},
+    cri,
+    env::expand::expand,
+    limits,
+};
 
 /// Why a gRPC health check got no response.
 #[derive(Debug, thiserror::Error)]
@@ -56,7 +61,10 @@ pub fn limit(probe: &Probe) -> Duration {
 pub async fn run(subject: &Subject, probe: &Probe) -> Finding {
     let limit = limit(probe);
     if let Some(action) = &probe.exec {
-        return exec(subject, action.command.clone().unwrap_or_default(), limit).await;
+        return match expanded(action.command.as_deref().unwrap_or_default(), &subject.container) {
+            Ok(command) => exec(subject, command, limit).await,
+            Err(why) => Finding::Error(why.to_string()),
+        };
     }
     if let Some(action) = &probe.http_get {
         return match Get::of(action, &subject.container, &subject.pod_ip) {
@@ -79,6 +87,16 @@ pub async fn run(subject: &Subject, probe: &Probe) -> Finding {
         return grpc(&authority(&subject.pod_ip, port), service, limit).await;
     }
     Finding::Error("missing probe handler".into())
+}
+
+/// Expands `$(NAME)` as the kubelet does for probes: only literal values count, and a variable with `valueFrom` is empty.
+fn expanded(command: &[String], container: &Container) -> Result<Vec<String>, Exceeded> {
+    let variables = container.env.iter().flatten();
+    let values: BTreeMap<&str, &str> = variables
+        .map(|variable| (variable.name.as_str(), variable.value.as_deref().unwrap_or_default()))
+        .collect();
+    let budget = Budget::new("the command of the probe", limits::CONTAINER_ENV_BYTES_MAX);
+    command.iter().map(|word| expand(word, |name| values.get(name).copied(), &budget)).collect()
 }
 
 async fn exec(subject: &Subject, command: Vec<String>, limit: Duration) -> Finding {
@@ -150,4 +168,18 @@ async fn ask(address: &str, service: String) -> Result<i32, GrpcError> {
     let request = tonic::Request::new(HealthCheckRequest { service });
     let answer = client.unary(request, path, codec).await;
     answer.map(|a| a.into_inner().status).map_err(GrpcError::Call)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn commands_can_refer_to_variables() {
+        let container: Container =
+            from_value(json!({"name": "main", "env": [{"name": "PORT", "value": "80"}]})).unwrap();
+        assert_eq!(expanded(&["$(hostname):$(PORT)".into()], &container).unwrap(), ["$(hostname):80"]);
+    }
 }
