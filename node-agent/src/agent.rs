@@ -1,6 +1,6 @@
 //! The agent as a whole: options in, a running node out.
 
-use std::{fs, sync::Arc};
+use std::{fs, os::unix::fs::PermissionsExt, sync::Arc};
 
 use api::objects::Objects;
 use async_recursion::async_recursion as boxed;
@@ -108,6 +108,10 @@ impl Agent {
         for path in [options.pods_dir(), options.log_root(), options.log_links_dir()] {
             fs::create_dir_all(&path).map_err(|source| Error::CreateDir { path, source })?;
         }
+        // The Secrets in it are usually world-readable files.
+        let path = options.pods_dir();
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o750))
+            .map_err(|source| Error::CreateDir { path, source })?;
         if let Some(host_root) = options.host_root.clone() {
             if let Err(error) = host_paths::publish_root(&options, &host_root) {
                 warn!(%error, "only pods find this node's directory at /var/lib/kubelet");
