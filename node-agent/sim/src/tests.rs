@@ -134,6 +134,7 @@ async fn a_pod_waits_for_its_config_map_and_follows_its_readiness_annotation() {
     let cluster = Cluster::start().await;
     let mut spec = web();
     spec["volumes"] = json!([{"name": "v", "configMap": {"name": "settings"}}]);
+    spec["containers"][0]["volumeMounts"] = json!([{"name": "v", "mountPath": "/v"}]);
     cluster.create(json!({"name": "p"}), spec).await;
     tokio::time::sleep(Duration::from_secs(10)).await;
     assert!(cluster.machine.running().is_empty());

@@ -83,12 +83,24 @@ async fn set_up(
         for volume in volumes.into_iter().filter(|volume| !settled.contains(&volume.name)) {
             match claims.remove(&volume.name).unwrap_or_else(|| volume::work(&inputs, &volume)) {
                 Ok(work) => works.push((volume, work)),
+                // The kubelet skips unused volumes, and charts rely on that for Secrets that they do not create.
+                Err(_)
+                    if (volume.secret.is_some() || volume.config_map.is_some())
+                        && !is_mounted(&pod, &volume.name) => {}
                 Err(failure) => drop(failed.get_or_insert(failure)),
             }
         }
     }
     shared.host.set_up_volumes(&shared, &pod, works).await?;
     failed.map_or(Ok(due), Err)
+}
+
+fn is_mounted(pod: &Pod, volume: &str) -> bool {
+    let ephemeral = spec::ephemeral(pod);
+    let containers = spec::init(pod).iter().chain(spec::regular(pod)).chain(&ephemeral);
+    containers
+        .flat_map(|container| container.volume_mounts.iter().flatten())
+        .any(|mount| mount.name == volume)
 }
 
 /// Creates the sandbox, with the directories it needs, once the pod's ResourceClaims are prepared.

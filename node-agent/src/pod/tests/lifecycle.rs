@@ -310,6 +310,14 @@ async fn readiness_is_probed_as_soon_as_the_startup_probe_succeeds() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_missing_secret_that_no_container_mounts_is_ignored() {
+    let node = Node::start().await;
+    let volumes = json!([{"name": "unused", "secret": {"secretName": "missing"}}]);
+    node.create(json!({"containers": [{"name": "web", "image": "web:1"}], "volumes": volumes})).await;
+    node.wait_for_pod("ready", is_ready).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_changed_config_map_shows_in_its_files() {
     let node = Node::start().await;
     let map = |text: &str| -> ConfigMap {
