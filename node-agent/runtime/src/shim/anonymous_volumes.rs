@@ -61,7 +61,7 @@ pub fn add(volumes: &AnonymousVolumes, root: &Path, label: Option<&str>, documen
 }
 
 /// Where a path leads for a process with this root, relative to the root. It need not exist.
-fn resolve(root: &Path, path: &str) -> Result<PathBuf> {
+pub fn resolve(root: &Path, path: &str) -> Result<PathBuf> {
     let (mut resolved, mut rest, mut links) = (PathBuf::new(), PathBuf::from(path), 0);
     loop {
         let mut parts = rest.components();

@@ -236,6 +236,7 @@ impl Shim {
         // The library makes mount points, devices and links.
         let owner = users.map(|users| Owner::become_root_of(users.ids)).transpose()?;
         make_directory(&wish.overlay.target, &wish.working_directory);
+        make_link_targets(&wish.overlay.target, &document);
         let (library, ends) = stdio.build(self.builder(&wish.id, first)?, |builder| {
             builder.as_init(&bundle).with_systemd(false).with_detach(true).build()
         })?;
@@ -448,6 +449,26 @@ fn refuse_linked_devices(root: &Path) -> Result<()> {
         Ok(_) => Err(Error::Image("/dev of the image is no directory".into())),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
         Err(error) => Err(Error::file("looking at", path)(error)),
+    }
+}
+
+/// Creates the mount points behind dangling links of the image, which the library cannot. If this fails, the mount reports the error.
+fn make_link_targets(root: &Path, document: &serde_json::Value) {
+    use rustix::fs::{Mode, OFlags, ResolveFlags};
+    for mount in document["mounts"].as_array().into_iter().flatten().filter(|mount| mount["type"] == "bind") {
+        let destination = mount["destination"].as_str().unwrap_or_default();
+        let Ok(target) = anonymous_volumes::resolve(root, destination) else { continue };
+        if Path::new("/").join(&target) == Path::new(destination) {
+            continue;
+        }
+        if mount["source"].as_str().is_some_and(|source| Path::new(source).is_dir()) {
+            make_directory(root, &target.to_string_lossy());
+        } else if let (Some(parent), Ok(opened)) = (target.parent(), fs::File::open(root)) {
+            make_directory(root, &parent.to_string_lossy());
+            let flags = OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+            let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_SYMLINKS;
+            let _ = rustix::fs::openat2(&opened, &target, flags, Mode::from_raw_mode(0o644), resolve);
+        }
     }
 }
 
