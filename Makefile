@@ -45,7 +45,7 @@ test-all: TIERS := test
 test-all: test-extended ## Run `make test` and `make test-extended`
 
 test-extended: console ## Test with systemd machines, a browser, third-party software and an external crate
-	@$(SETUP) test extended
+	@$(SETUP) test extended $(if $(findstring $(or $(ONLY),node),node differential),differential)
 	@$(ROCKSDB) cargo xtask verify $(TIERS) extended $(if $(ONLY),--only "$(ONLY)")
 
 test-machines: release ## Try Debian's kernel (in qemu), firewalls, a balancer and a registry

@@ -125,6 +125,12 @@ debian_image() {
 		mv "$work/root" "$dir/debian-image" && rm -rf "$work"
 }
 
+# Debian 12 has containerd 1.6, which is older than the kubelet supports.
+containerd() {
+	local work=$dir/containerd.part
+	unpack_debian "$work" 'container*' containerd containernetworking-plugins && mv "$work/root" "$dir/containerd" && rm -rf "$work"
+}
+
 # Stripped, because a test puts it into an image.
 traefik() {
 	conda_prefix "$dir/conda/traefik" traefik=3 && strip -o "$dir/usr/bin/traefik" "$dir/conda/traefik/bin/traefik" && rm -rf "$dir/conda/traefik"
@@ -169,6 +175,12 @@ for group; do
 		ensure OpenSearch "$dir/opensearch/complete" conda_prefix "$dir/opensearch" opensearch=3 openjdk=21
 		# The package lacks this empty directory, and OpenSearch runs as a user who cannot create it.
 		mkdir -p "$dir/opensearch/libexec/opensearch/plugins"
+		;;
+	differential)
+		packages libseccomp2 python3-yaml
+		conda_forge kubernetes-node=1.34 kubelet
+		ensure "containerd and CNI plugins" "$dir/containerd" containerd
+		ensure runc "$dir/usr/sbin/runc" unpack runc
 		;;
 	check)
 		packages libprotobuf-dev protobuf-compiler

@@ -28,6 +28,14 @@ fn the_disaster_recovery_page_recovers_from_every_symptom() -> anyhow::Result<()
     run(Command::new(source("machines/recovery.sh")).env_remove("SEED"))
 }
 
+#[test]
+fn pods_run_as_on_a_kubelet_with_containerd_and_runc() -> anyhow::Result<()> {
+    if missing(&[Root, Program("cc"), Program("kubelet"), Peer("containerd"), Peer("usr/sbin/runc")]) {
+        return Ok(());
+    }
+    run(&mut Command::new(source("differential/run.py")))
+}
+
 /// The directory in the variable `SHOTS` gets a screenshot of every view.
 #[test]
 fn the_console_passes_its_checks_and_its_story_in_a_browser() -> anyhow::Result<()> {
