@@ -47,8 +47,8 @@ intended:
   shapes: format-(.*digest|untagged)
   lines: ['status\S*\.image: (sha256:\w+|\S+:latest) => localhost:5000/format-\S+']
 - reason: HOME is never empty, and comes from the image's passwd file even if a volume replaces that.
-  shapes: user-homeless|image-user-overridden|file-at-etc-passwd
-  lines: ['env HOME:  => /(root)?']
+  shapes: user-homeless|image-user-overridden|file-at-etc-passwd|mount-at-etc
+  lines: ['env HOME: /? => /(root)?']
 
 older reference:
 - reason: Kubelet 1.34 and containerd 1.7 do not report a container's user or the resources of a whole pod.
@@ -84,8 +84,8 @@ known bug:
   lines: ['status\.(conditions|hostIP)\S*: \(absent\) => .*']
 - reason: Containers start with glibc's internal signals 32 and 33 ignored.
   lines: ['process SigIgn: 00000000000(\w+) => 00000001800\1']
-- reason: The device cgroup allows /dev/console, and a privileged container has world-writable directories in /dev.
-  lines: ['cgroup container devices.list: (.*), c 5:2 rwm => \1, c 5:1 rwm, c 5:2 rwm', 'file /dev/net: drwxr-xr-x 0:0 => drwxrwxrwx 0:0']
+- reason: A privileged container has world-writable directories in /dev.
+  lines: ['file /dev/net: drwxr-xr-x 0:0 => drwxrwxrwx 0:0']
 - reason: The flags or the propagation of some of the runtime's own mounts differ.
   shapes: .*privileged.*|ephemeral|host-(everything|read-only|not-recursive|slave|shared|dev-null)
   lines: ['mount /(|proc\S*|sys/fs/cgroup/\S+): (\w+ r[ow]),.* => \2,.*']

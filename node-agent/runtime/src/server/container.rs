@@ -248,6 +248,8 @@ impl Runtime {
         let container = self.container(id)?;
         let sandbox = self.sandbox(&container.sandbox)?;
         self.cgroups.update(&container.record.cgroup, &spec::resources::optional(&container.limits()))?;
+        let document: serde_json::Value = files::read_json(&container.directory.join("config.json"))?;
+        self.cgroups.deny_console(&container.record.cgroup, &document["linux"]["resources"]["devices"])?;
         let started = sandbox.shim.command(&Request::Start { id: container.id.clone() }).await;
         // The caller may ask for the status before the shim's own message is here.
         if let Ok(state) = files::read_json::<State>(&container.directory.join("state.json")) {

@@ -151,6 +151,19 @@ impl Layout {
         super::devices::limit(&root.join(group.trim_start_matches('/')), rules)
     }
 
+    /// Revokes access to the host's console, which the container library always grants on version 1, unless the rules allow it.
+    pub fn deny_console(&self, group: &str, rules: &serde_json::Value) -> Result<()> {
+        let is_allowed = rules.as_array().into_iter().flatten().any(|rule| {
+            rule["allow"] == true && (rule["type"].is_null() || (rule["major"] == 5 && rule["minor"] == 1))
+        });
+        match self.directory("devices", group).map(|directory| directory.join("devices.deny")) {
+            Some(file) if !is_allowed && file.exists() => {
+                fs::write(&file, "c 5:1 rwm").map_err(Error::file("writing", &file))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Removes a group and the groups below it, if no process is left in them. That it is not there is success.
     pub fn remove(&self, group: &str) -> Result<()> {
         if group.trim_matches('/').is_empty() {

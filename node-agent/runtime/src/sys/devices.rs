@@ -39,14 +39,13 @@ const ACCESS: [(char, u32); 3] = [('m', 1), ('r', 2), ('w', 4)];
 const ALL: u32 = 7;
 
 /// Devices that every container has, as on other runtimes: numbers of character devices. Nodes may be made of any: they are of no use by themselves.
-const ALWAYS: [(u32, Option<u32>); 9] = [
+const ALWAYS: [(u32, Option<u32>); 8] = [
     (1, Some(3)), // null
     (1, Some(5)), // zero
     (1, Some(7)), // full
     (1, Some(8)), // random
     (1, Some(9)), // urandom
     (5, Some(0)), // tty
-    (5, Some(1)), // console
     (5, Some(2)), // ptmx
     (136, None),  // terminals
 ];

@@ -127,3 +127,14 @@ fn the_status_keeps_the_image_name_that_the_pod_specified() {
         node.remove_pod(&pod).await;
     });
 }
+
+#[test]
+fn a_container_cannot_open_the_console_of_the_host() {
+    on_a_node("console", async |node| {
+        let pod = node.run_pod(&node.pod("console")).await;
+        let script = "mknod /dev/host c 5 1 && (: >/dev/host) 2>&1 | grep 'not permitted'";
+        let id = node.run_container(&pod, shell("main", script)).await;
+        assert_eq!(node.wait_exited(&id).await.exit_code, 0);
+        node.remove_pod(&pod).await;
+    });
+}
