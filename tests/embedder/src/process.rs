@@ -1,6 +1,6 @@
 //! Checks that the library leaves process-wide choices to this binary.
 
-use std::{alloc::System, collections::BTreeSet, sync::Mutex};
+use std::{alloc::System, collections::BTreeMap, sync::Mutex};
 
 use jsonwebtoken::{EncodingKey, Header};
 use k8s_openapi::api::{
@@ -21,15 +21,18 @@ use crate::Result;
 #[global_allocator]
 static ALLOCATOR: System = System;
 
-/// The targets of all events at the levels `INFO` and `WARN`.
-static TARGETS: Mutex<BTreeSet<&str>> = Mutex::new(BTreeSet::new());
+/// These log outside openraft's tasks, where Kontiki does not filter: when a server is dropped, and when a replication stream ends.
+const UNFILTERED: [&str; 2] = ["openraft::core::tick", "openraft::replication::stream_state"];
+
+/// The number of events of each target at the levels `INFO` and `WARN`.
+static TARGETS: Mutex<BTreeMap<&str, usize>> = Mutex::new(BTreeMap::new());
 
 struct RecordTargets;
 
 impl<S: Subscriber> Layer<S> for RecordTargets {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         if *event.metadata().level() != Level::ERROR {
-            TARGETS.lock().unwrap().insert(event.metadata().target());
+            *TARGETS.lock().unwrap().entry(event.metadata().target()).or_default() += 1;
         }
     }
 }
@@ -40,8 +43,12 @@ pub fn record_logs() {
 
 pub fn the_log_has_no_routine_messages_of_openraft() -> Result {
     let targets = TARGETS.lock().unwrap();
-    assert!(targets.iter().any(|target| target.starts_with("kontiki")), "{targets:?}");
-    assert!(!targets.iter().any(|target| target.starts_with("openraft")), "{targets:?}");
+    let count = |prefix: &str| -> usize {
+        targets.iter().filter(|(target, _)| target.starts_with(prefix)).map(|(_, count)| count).sum()
+    };
+    println!("Kontiki logged {} lines, and openraft {}", count("kontiki"), count("openraft"));
+    assert_eq!(count("openraft"), UNFILTERED.into_iter().map(count).sum::<usize>(), "{targets:?}");
+    assert!(count("openraft") < count("kontiki"), "{targets:?}");
     Ok(())
 }
 
