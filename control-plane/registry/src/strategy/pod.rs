@@ -53,6 +53,7 @@ impl Strategy for Pod {
             label_keys::apply(spec, &labels);
             if items(spec.get("schedulingGates")).next().is_some() {
                 let gated = json!({"type": "PodScheduled", "status": "False", "reason": "SchedulingGated",
+                    "lastTransitionTime": crate::clock::now(),
                     "message": "Scheduling is blocked due to non-empty scheduling gates"});
                 set(object, &["status", "conditions"], json!([gated]));
             }

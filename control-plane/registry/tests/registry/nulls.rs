@@ -47,3 +47,11 @@ async fn a_condition_written_by_the_server_has_a_null_probe_time() {
     let status = at("pods", "p").subresource("status");
     assert_eq!(world.update_at(&status, bound.clone()).await.unwrap(), bound);
 }
+
+#[tokio::test]
+async fn the_condition_of_a_gated_pod_has_a_transition_time() {
+    let mut gated = pod("p");
+    gated["spec"]["schedulingGates"] = json!([{"name": "wait"}]);
+    let created = world().await.create("pods", gated).await.unwrap();
+    assert_eq!(nulls(&created["status"]["conditions"][0]), "lastProbeTime");
+}
