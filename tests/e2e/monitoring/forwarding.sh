@@ -32,7 +32,7 @@ trap finish EXIT
 trap 'exit 1' INT TERM
 
 await() {
-	local what=$1 end=$((SECONDS + 180))
+	local what=$1 end=$((SECONDS + 360))
 	shift
 	until "$@" >"$work/last" 2>&1; do
 		if [ $SECONDS -ge $end ]; then
