@@ -89,3 +89,6 @@ known bug:
 - reason: The flags or the propagation of some of the runtime's own mounts differ.
   shapes: .*privileged.*|ephemeral|host-(everything|read-only|not-recursive|slave|shared|dev-null)
   lines: ['mount /(|proc\S*|sys/fs/cgroup/\S+): (\w+ r[ow]),.* => \2,.*']
+- reason: An emptyDir that no container mounts is still created.
+  shapes: volume-unused
+  lines: ['kubelet /volumes/kubernetes\.io~empty-dir(/v0)?: \(absent\) => d\S+ 0:0']
