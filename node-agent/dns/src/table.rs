@@ -94,7 +94,7 @@ impl Table {
         data.clone()
     }
 
-    /// The addresses of a node. Whoever joins a node chooses its name, so names that could mean another host are ignored.
+    /// The addresses of a node. A node chooses its own name, so names that could mean another host are ignored.
     pub fn node(&self, name: &str) -> Option<&[IpAddr]> {
         let Entry::Nodes(nodes) = self.get(NODES, "", "")? else { return None };
         let is_safe = !name.contains('.') && name != "localhost";

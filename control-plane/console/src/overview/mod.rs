@@ -5,7 +5,7 @@
 //!   Source -------+--> rules --> survey (shared) --> filter --> answer
 //! ```
 //!
-//! The rules are pure functions of objects and the time. A survey applies them to the whole cluster, only while somebody asks,
+//! The rules are pure functions of objects and the time. A survey applies them to the whole cluster, only on request,
 //! and all callers share it for a moment. Each problem names the kinds that it was read from, and is shown only to those who may
 //! list these in its namespace. Servers, certificates and backups are shown to those who may list nodes.
 

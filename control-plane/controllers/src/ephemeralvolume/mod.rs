@@ -49,7 +49,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
                 .collect()
         })
         .watches(&controller.claims, |change| {
-            // Somebody took the claim away.
+            // The claim was deleted.
             let owner = refs::controller_of(&change.object().metadata).filter(|owner| owner.kind == "Pod");
             let pod = owner.filter(|_| change.new.is_none());
             pod.map(|pod| ObjectKey::new(refs::namespace(&**change.object()), &pod.name))
