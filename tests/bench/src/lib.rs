@@ -36,6 +36,7 @@ pub mod net;
 pub mod overhead;
 pub mod pod;
 pub mod process;
+mod real_pods;
 pub mod samples;
 pub mod scale;
 pub mod scheduler;

@@ -6,11 +6,14 @@ use crate::figures::{Goal, Row};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Figure {
     CreateCpu,
+    StatusCpu,
     CreateRate,
     GetCpu,
     GetAlone,
     JsonListCpu,
     ProtobufListCpu,
+    TableCpu,
+    MetadataListCpu,
     ListMemory,
     PodMemory,
     PodMemoryWithPlugins,
@@ -32,23 +35,26 @@ pub(super) enum Figure {
 pub(super) type Figures = crate::figures::Figures<Figure>;
 
 /// Figure, target, what is measured, unit and goal, in the order of the table.
-pub(super) const ROWS: [Row<Figure>; 21] = {
+pub(super) const ROWS: [Row<Figure>; 24] = {
     use Goal::{AtLeast, AtMost, OwnAtMost};
     [
-        Row::new(Figure::CreateCpu, "A1", "CPU per Pod create", "us", AtMost(0.15)),
+        Row::new(Figure::CreateCpu, "A1", "CPU per Pod create", "us", AtMost(0.12)),
+        Row::new(Figure::StatusCpu, "A1", "CPU per patch of a Pod's status", "us", AtMost(0.06)),
         Row::new(Figure::CreateRate, "A2", "Pod creates", "/s", AtLeast(5.0)),
-        Row::new(Figure::GetCpu, "A3", "CPU per GET", "us", AtMost(0.12)),
+        Row::new(Figure::GetCpu, "A3", "CPU per GET", "us", AtMost(0.06)),
         Row::new(Figure::GetAlone, "A3", "GET p50, 1 client", "ms", AtMost(0.35)),
-        Row::new(Figure::JsonListCpu, "A4", "CPU per LIST of all Pods, JSON", "ms", AtMost(0.1)),
-        Row::new(Figure::ProtobufListCpu, "A4", "the same in protobuf", "ms", AtMost(0.1)),
+        Row::new(Figure::JsonListCpu, "A4", "CPU per LIST of all Pods, JSON", "ms", AtMost(0.05)),
+        Row::new(Figure::ProtobufListCpu, "A4", "the same in protobuf", "ms", AtMost(0.15)),
+        Row::new(Figure::TableCpu, "A4", "the same as a Table", "ms", AtMost(0.1)),
+        Row::new(Figure::MetadataListCpu, "A4", "the same, metadata only", "ms", AtMost(0.1)),
         Row::new(Figure::ListMemory, "A5", "memory by 16 such lists at once", "MB", AtMost(0.1)),
-        Row::new(Figure::PodMemory, "A6", "memory per stored Pod", "KB", AtMost(0.25)),
+        Row::new(Figure::PodMemory, "A6", "memory per stored Pod", "KB", AtMost(0.12)),
         Row::new(
             Figure::PodMemoryWithPlugins,
             "A6",
             "ours with scheduler and controllers",
             "KB",
-            AtMost(0.25),
+            AtMost(0.12),
         ),
         Row::new(Figure::EventCpu, "A7", "CPU per delivered event", "us", AtMost(0.1)),
         Row::new(Figure::EventDelay, "A7", "p99 from a write to its last delivery", "ms", AtMost(0.3)),

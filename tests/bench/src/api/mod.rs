@@ -20,7 +20,7 @@ use clap::Args;
 
 use self::{
     figures::{Figure, Figures},
-    work::{Clients, JSON, Kind, PROTOBUF},
+    work::{Clients, JSON, Kind, METADATA, PROTOBUF, TABLE},
 };
 use crate::{
     limits::SETTLE,
@@ -140,7 +140,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     }
     println!("{}", figures.table_of(programs.get(1).map(|_| "peer"), &figures::ROWS));
     println!(
-        "  {} Pods, {} watchers, 10 connections with 10 requests each; medians of the rounds",
+        "  {} Pods of real software, {} watchers, 10 connections with 10 requests each; medians of the rounds",
         plan.pods, plan.watchers
     );
     println!(
@@ -242,6 +242,9 @@ async fn pods(
     if plan.wants(&["A6"]) {
         note(Figure::PodMemory, memory / 1e3);
     }
+    if plan.wants(&["A1"]) {
+        note(Figure::StatusCpu, clients.patch_status(plan.pods).await.context("patching")?.server_us());
+    }
     // Before other lists, whose memory the server may keep.
     if plan.wants(&["A5"]) {
         server.pids().into_iter().try_for_each(process::forget_peak)?;
@@ -259,10 +262,13 @@ async fn pods(
     let listed = clients.list(Kind::Pod, JSON, plan.limit).await?;
     if plan.wants(&["A4"]) {
         note(Figure::JsonListCpu, listed.0.server_us() / 1e3);
-        note(
-            Figure::ProtobufListCpu,
-            clients.list(Kind::Pod, PROTOBUF, plan.limit).await?.0.server_us() / 1e3,
-        );
+        for (figure, accept) in [
+            (Figure::ProtobufListCpu, PROTOBUF),
+            (Figure::TableCpu, TABLE),
+            (Figure::MetadataListCpu, METADATA),
+        ] {
+            note(figure, clients.list(Kind::Pod, accept, plan.limit).await?.0.server_us() / 1e3);
+        }
     }
     if plan.wants(&["A11"]) {
         let begin = Instant::now();

@@ -9,12 +9,12 @@ use anyhow::Context;
 use bytes::Bytes;
 use futures::future::{try_join, try_join_all};
 use http::Method;
+use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
 
 use crate::{
-    cluster::HELLO,
     load::{self, Load, Until},
-    process,
+    process, real_pods,
     samples::Samples,
     servers::Server,
     watch::Watch,
@@ -23,6 +23,12 @@ use crate::{
 
 pub(super) const JSON: &str = "application/json";
 pub(super) const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
+pub(super) const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io";
+pub(super) const METADATA: &str =
+    "application/vnd.kubernetes.protobuf;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io";
+
+/// Pods of one application: the most common size in ClusterLoader2's load.
+const REPLICAS: u64 = 5;
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/default/leases";
@@ -61,10 +67,14 @@ fn name(number: u64) -> String {
 }
 
 /// The pods name a scheduler that does not exist, so that nobody works on them.
-fn pod() -> Value {
-    json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "template", "labels": {"app": "bench"}},
-        "spec": {"schedulerName": "nobody", "serviceAccountName": "bench",
-            "containers": [{"name": "hello", "image": HELLO, "resources": {"requests": {"cpu": "10m", "memory": "16Mi"}}}]}})
+fn pod(application: u64) -> Value {
+    let mut pod = real_pods::template(application as usize, &format!("app-{application}"));
+    pod["apiVersion"] = "v1".into();
+    pod["kind"] = "Pod".into();
+    pod["metadata"]["name"] = "template".into();
+    pod["spec"]["schedulerName"] = "nobody".into();
+    pod["spec"]["serviceAccountName"] = "bench".into();
+    pod
 }
 
 impl Clients {
@@ -96,18 +106,15 @@ impl Clients {
 
     /// Creates the objects with these numbers.
     pub(super) async fn create(&self, kind: Kind, numbers: std::ops::Range<u64>) -> anyhow::Result<Load> {
-        let mut object = pod();
-        if kind == Kind::Custom {
-            let stored = self
-                .send(0, Method::POST, &format!("{}?dryRun=All", Kind::Pod.collection()), &object)
-                .await?;
-            object = json!({"apiVersion": "bench.example.com/v1", "kind": "Widget", "metadata": object["metadata"], "spec": stored["spec"]});
-        }
-        let body = |number| {
+        let (mut bodies, mut object) = (Vec::new(), Value::Null);
+        for number in numbers {
+            if object.is_null() || number.is_multiple_of(REPLICAS) {
+                object = self.template(kind, number / REPLICAS).await?;
+            }
             object["metadata"]["name"] = name(number).into();
-            Bytes::from(object.to_string())
-        };
-        let bodies: &Vec<Bytes> = &numbers.map(body).collect();
+            bodies.push(Bytes::from(object.to_string()));
+        }
+        let bodies = &bodies;
         let create = |client: usize, number: u64| async move {
             self.of(client)
                 .json(Method::POST, kind.collection(), bodies[number as usize].clone())
@@ -115,6 +122,35 @@ impl Clients {
                 .map(drop)
         };
         load::run(&self.pids, CONNECTIONS * STREAMS, Until::Count(bodies.len() as u64), create).await
+    }
+
+    async fn template(&self, kind: Kind, application: u64) -> anyhow::Result<Value> {
+        let pod = pod(application);
+        if kind == Kind::Pod {
+            return Ok(pod);
+        }
+        let stored =
+            self.send(0, Method::POST, &format!("{}?dryRun=All", Kind::Pod.collection()), &pod).await?;
+        Ok(
+            json!({"apiVersion": "bench.example.com/v1", "kind": "Widget", "metadata": pod["metadata"], "spec": stored["spec"]}),
+        )
+    }
+
+    /// Adds a condition to each pod with a strategic merge patch, as the kubelet does.
+    pub(super) async fn patch_status(&self, pods: u64) -> anyhow::Result<Load> {
+        const PATCH: &str =
+            r#"{"status":{"conditions":[{"type":"Ready","status":"False","reason":"Starting"}]}}"#;
+        let patch = |client: usize, number: u64| async move {
+            let path = format!("{}/{}/status", Kind::Pod.collection(), name(number));
+            let request = self.of(client).request(Method::PATCH, &path);
+            let request =
+                request.header(http::header::CONTENT_TYPE, "application/strategic-merge-patch+json");
+            let response = self.of(client).send(request.body(PATCH.into())?).await?;
+            anyhow::ensure!(response.status().is_success(), "{path}: {}", response.status());
+            response.into_body().collect().await?;
+            Ok(())
+        };
+        load::run(&self.pids, CONNECTIONS * STREAMS, Until::Count(pods), patch).await
     }
 
     /// Reads so many pods in turn, with all clients or with one.

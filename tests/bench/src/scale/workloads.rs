@@ -2,10 +2,12 @@
 //!
 //! There is a namespace for each 100 nodes, with 30 pods for each node. Half of the pods are in groups of 5, a quarter in groups of 30 and a
 //! quarter in groups of 250. Most groups are Deployments, each with a ConfigMap and a Secret, which a tenth of them mount; every second one has
-//! a Service. In each namespace one small and one medium group are StatefulSets, and one of each size is a Job that keeps running.
+//! a Service. The pods are those of real software. In each namespace one small and one medium group are StatefulSets, and one of each size is a Job that keeps running.
 
 use api::{objects::Target, resource::GroupVersionResource};
 use serde_json::{Value, json};
+
+use crate::real_pods;
 
 pub(super) const PODS_PER_NODE: usize = 30;
 const NODES_PER_NAMESPACE: usize = 100;
@@ -82,7 +84,9 @@ impl Workload {
         let (name, mut objects) = (self.name(), Vec::new());
         let mut add = |kind: Kind, fields| objects.push(kind.object(&self.namespace, &name, fields));
         let (selector, ports) = (json!({"name": name}), json!([{"port": 80, "targetPort": 8080}]));
-        let mut spec = json!({"selector": {"matchLabels": selector}, "template": pod(&name)});
+        let mut template = real_pods::template(self.index, &format!("{}-{}", self.namespace, self.index));
+        template["metadata"]["labels"]["name"] = name.as_str().into();
+        let mut spec = json!({"selector": {"matchLabels": selector}, "template": template});
         if self.kind == Kind::Deployment {
             add(Kind::ConfigMap, json!({"data": {"data.yaml": "a: 1\nb: 2\nc: 3\n"}}));
             add(Kind::Secret, json!({"stringData": {"password": "not a secret"}}));
@@ -91,8 +95,12 @@ impl Workload {
             }
             if self.index % 10 == 9 {
                 let pod = &mut spec["template"]["spec"];
-                pod["volumes"] = json!([{"name": "config", "configMap": {"name": name}}, {"name": "secret", "secret": {"secretName": name}}]);
-                pod["containers"][0]["volumeMounts"] = json!([{"name": "config", "mountPath": "/config"}, {"name": "secret", "mountPath": "/secret"}]);
+                push(&mut pod["volumes"], json!({"name": "config", "configMap": {"name": name}}));
+                push(&mut pod["volumes"], json!({"name": "secret", "secret": {"secretName": name}}));
+                for volume in ["config", "secret"] {
+                    let mount = json!({"name": volume, "mountPath": format!("/{volume}")});
+                    push(&mut pod["containers"][0]["volumeMounts"], mount);
+                }
             }
             spec["replicas"] = self.replicas.into();
         } else if self.kind == Kind::StatefulSet {
@@ -125,7 +133,14 @@ impl Workload {
     }
 }
 
-/// Metadata and spec of a pod.
+fn push(list: &mut Value, item: Value) {
+    match list.as_array_mut() {
+        Some(items) => items.push(item),
+        None => *list = Value::Array(vec![item]),
+    }
+}
+
+/// Metadata and spec of a minimal pod, for measuring startup latency.
 pub(super) fn pod(name: &str) -> Value {
     json!({
         "metadata": {"labels": {"name": name, "group": "load"}},
