@@ -31,11 +31,14 @@ pub(crate) enum Program {
 pub(crate) struct Server {
     /// As a user who has all rights by a binding, so that authorization and priority and fairness do their work.
     pub(crate) target: Target,
+    /// The addresses of all API servers, that of `target` first.
+    pub(crate) addresses: Vec<SocketAddr>,
     /// From the start of the first process until the API was ready.
     pub(crate) start: Duration,
     child: Process,
     etcd: Option<Members>,
-    plugins: Vec<Process>,
+    /// Upstream's scheduler and controller manager, or our other servers.
+    others: Vec<Process>,
     // After the processes, so that they are gone before their directory.
     dir: tempfile::TempDir,
 }
@@ -46,9 +49,21 @@ const READY: [&str; 2] = ["/readyz", "/api/v1/namespaces/default"];
 impl Server {
     /// Starts an empty cluster, and waits until pods can be created in it.
     pub(crate) async fn start(program: &Program, pinned: bool) -> anyhow::Result<Self> {
+        Self::start_replicated(program, 1, pinned).await
+    }
+
+    /// Like [`Self::start`], with this many servers. Only Kontiki can have more than one.
+    pub(crate) async fn start_replicated(
+        program: &Program,
+        servers: usize,
+        pinned: bool,
+    ) -> anyhow::Result<Self> {
         let dir = tempfile::Builder::new().prefix("kontiki-bench-").tempdir()?;
         let pki = Pki::open(&dir.path().join("pki"))?;
-        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, free_ports(1)?[0]));
+        let ports = free_ports(2 * servers)?;
+        let mut addresses: Vec<SocketAddr> =
+            ports.into_iter().map(|port| (Ipv4Addr::LOCALHOST, port).into()).collect();
+        let (peers, address, mut others) = (addresses.split_off(servers), addresses[0], Vec::new());
         let target = |user: &str, groups: &[&str]| {
             let issued = pki.client(user, groups)?;
             let tls = Tls::new(pki.ca().as_bytes(), issued.certificate.as_bytes(), issued.key.as_bytes())?;
@@ -63,11 +78,25 @@ impl Server {
         let (command, etcd) = match program {
             Program::Kontiki { path, with_plugins } => {
                 // The peer keeps no audit log either.
-                let config = json!({"dataDir": dir.path(), "listen": address, "consoleListen": "127.0.0.1:0", "audit": {"logPath": ""},
+                let config = json!({"pkiDir": dir.path().join("pki"), "consoleListen": "127.0.0.1:0", "audit": {"logPath": ""},
                     "clusterCidr": CLUSTER_CIDR, "scheduler": with_plugins, "controllers": with_plugins});
-                let mut command = process::command(path, pinned);
-                command.args(["server", "--config", &write("config.json", &config.to_string())?]);
-                (command, None)
+                let config = write("config.json", &config.to_string())?;
+                let command = |index: usize| {
+                    let (mut command, name) = (process::command(path, pinned), format!("server-{index}"));
+                    command.args(["server", "--config", &config, "--name", &name, "--data-dir"]);
+                    command.arg(dir.path().join(name)).arg(format!("--listen={}", addresses[index]));
+                    if servers > 1 {
+                        command.arg(format!("--listen-peer={}", peers[index]));
+                        command.args(
+                            (0..servers).map(|peer| format!("--peer=server-{peer}=https://{}", peers[peer])),
+                        );
+                    }
+                    command
+                };
+                for index in 1..servers {
+                    others.push(Process::spawn(command(index), dir.path().join(format!("log-{index}")))?);
+                }
+                (command(0), None)
             }
             Program::Upstream { path, etcd, .. } => {
                 let etcd = Members::start(etcd, 1, pinned).await?;
@@ -91,7 +120,7 @@ impl Server {
             }
         };
         let child = Process::spawn(command, dir.path().join("log"))?;
-        let mut server = Self { target, start: Duration::ZERO, child, etcd, plugins: Vec::new(), dir };
+        let mut server = Self { target, addresses, start: Duration::ZERO, child, etcd, others, dir };
         let connection = server.wait_for(&admin, &READY).await?;
         server.start = begin.elapsed();
         server.prepare(&connection).await?;
@@ -114,7 +143,7 @@ impl Server {
         for (name, flags) in UPSTREAM_PLUGINS.into_iter().zip([&of_controllers[..], &[]]) {
             let mut command = process::command(&apiserver.with_file_name(name), pinned);
             command.arg("--kubeconfig").arg(&kubeconfig).args(UPSTREAM_PLUGIN_FLAGS).args(flags);
-            self.plugins.push(Process::spawn(command, self.dir.path().join(format!("{name}.log")))?);
+            self.others.push(Process::spawn(command, self.dir.path().join(format!("{name}.log")))?);
         }
         Ok(())
     }
@@ -174,7 +203,7 @@ impl Server {
 
     /// All processes, the API server first.
     pub(crate) fn pids(&self) -> Vec<u32> {
-        let children = [&self.child].into_iter().chain(&self.plugins);
+        let children = [&self.child].into_iter().chain(&self.others);
         children.map(Process::id).chain(self.etcd.iter().flat_map(Members::pids)).collect()
     }
 

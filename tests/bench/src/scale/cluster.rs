@@ -40,12 +40,17 @@ pub(super) struct Cluster {
 
 impl Cluster {
     /// Starts the control plane and the nodes, and waits until all are ready.
-    pub(super) async fn start(program: &Program, nodes: usize, watchers: usize) -> anyhow::Result<Self> {
-        let server = Server::start(program, false).await?;
+    pub(super) async fn start(
+        program: &Program,
+        servers: usize,
+        nodes: usize,
+        watchers: usize,
+    ) -> anyhow::Result<Self> {
+        let server = Server::start_replicated(program, servers, false).await?;
         let rest = matches!(program, Program::Upstream { .. });
         let fleet = |first, count| {
             nodes::Options {
-                server: server.target.address,
+                servers: server.addresses.clone(),
                 pki: server.pki_dir(),
                 first,
                 count,

@@ -37,6 +37,9 @@ pub struct Options {
     /// Sizes of our cluster in nodes, each with 30 pods [default: 100,500,1000,5000; 10 with --quick]
     #[arg(long, value_delimiter = ',', value_parser = clap::value_parser!(u16).range(10..=8000))]
     nodes: Vec<u16>,
+    /// Number of servers. With more than one, figures are their sum, faults hit the first, and no peer runs
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=7))]
+    servers: u8,
     /// Largest of these sizes that the peer runs too
     #[arg(long, default_value_t = 500)]
     peer_nodes_max: u16,
@@ -80,7 +83,8 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
             let (is_ours, nodes) = (matches!(program, Program::Kontiki { .. }), size.into());
             let mut measured = Measured::new(is_ours, nodes);
             let steps = async {
-                let cluster = Cluster::start(program, nodes, options.watchers).await?;
+                let cluster =
+                    Cluster::start(program, options.servers.into(), nodes, options.watchers).await?;
                 Steps::run(cluster, options.effort(), &mut measured).await
             };
             let outcome =
@@ -132,6 +136,10 @@ impl Options {
 
     /// Finds upstream's components, and says which they are.
     fn peer(&self) -> anyhow::Result<Option<Program>> {
+        if self.servers > 1 {
+            println!("  servers   {}; CPU and memory are their sum\n", self.servers);
+            return Ok(None);
+        }
         let has_plugins =
             |path: &PathBuf| UPSTREAM_PLUGINS.iter().all(|name| path.with_file_name(name).is_file());
         let apiserver = self.peer.clone().or_else(|| harness::program("kube-apiserver")).filter(has_plugins);

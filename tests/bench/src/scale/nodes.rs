@@ -36,8 +36,8 @@ pub(super) const NUMBER: &str = "kontiki.io/node-number";
 /// Which nodes, and their server.
 #[derive(Args)]
 pub struct Options {
-    #[arg(long)]
-    pub(super) server: SocketAddr,
+    #[arg(long = "server", required = true)]
+    pub(super) servers: Vec<SocketAddr>,
     #[arg(long)]
     pub(super) pki: PathBuf,
     /// Number of the first node
@@ -58,8 +58,8 @@ impl Options {
     pub(super) fn spawn(&self) -> anyhow::Result<Child> {
         let mut command = tokio::process::Command::new(std::env::current_exe()?);
         command.arg("simulated-nodes").arg("--pki").arg(&self.pki).args(self.rest.then_some("--rest"));
+        command.args(self.servers.iter().map(|server| format!("--server={server}")));
         command.args([
-            format!("--server={}", self.server),
             format!("--first={}", self.first),
             format!("--count={}", self.count),
             format!("--watchers={}", self.watchers),
@@ -67,13 +67,16 @@ impl Options {
         command.stdin(Stdio::null()).kill_on_drop(true).spawn().context("starting simulated nodes")
     }
 
-    async fn connect(&self, pki: &Pki, node: &str) -> anyhow::Result<Arc<dyn Objects>> {
+    async fn connect(&self, pki: &Pki, node: &str, number: usize) -> anyhow::Result<Arc<dyn Objects>> {
         let issued = pki.client(&format!("system:node:{node}"), &["system:nodes"])?;
         let tls = ClientTls { ca: pki.ca().into(), cert: issued.certificate.into(), key: issued.key.into() };
         if !self.rest {
-            return Ok(Arc::new(Remote::connect(&[format!("https://{}", self.server)], &tls)?));
+            // Spreads the nodes over the servers.
+            let mut urls: Vec<_> = self.servers.iter().map(|server| format!("https://{server}")).collect();
+            urls.rotate_left(number % self.servers.len());
+            return Ok(Arc::new(Remote::connect(&urls, &tls)?));
         }
-        let target = Target { address: self.server, tls: Some(Tls::new(&tls.ca, &tls.cert, &tls.key)?) };
+        let target = Target { address: self.servers[0], tls: Some(Tls::new(&tls.ca, &tls.cert, &tls.key)?) };
         Ok(Arc::new(Rest(Connection::open(&target).await?)))
     }
 }
@@ -84,7 +87,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     let (mut agents, mut shared) = (JoinSet::new(), None);
     for number in options.first..options.first + options.count {
         let name = format!("node-{number:04}");
-        let objects = options.connect(&pki, &name).await?;
+        let objects = options.connect(&pki, &name, number).await?;
         let watches = match number < options.watchers {
             true => Watches::Own,
             false => {
