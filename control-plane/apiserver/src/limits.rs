@@ -201,6 +201,9 @@ pub const RETRY_AFTER_S: u32 = 1;
 /// Lifetime of a watch without `timeoutSeconds`, seconds; up to the double is added at random.
 pub const WATCH_TIMEOUT_S: u64 = 1800;
 
+/// Entries of deleted pods that the Node authorizer tolerates in addition to a quarter of all pods, so that small clusters rarely prune.
+pub const NODE_GRAPH_SLACK_PODS: usize = 256;
+
 /// The least time between two authorizations of an open watch after changes of the access rules.
 pub const WATCH_REVIEW_INTERVAL: Duration = Duration::from_secs(5);
 

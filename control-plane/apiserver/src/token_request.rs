@@ -1,6 +1,8 @@
 //! `POST .../serviceaccounts/<name>/token`: a TokenRequest answered with a signed token.
 
-use api::{GroupVersionResource, Status, identity, meta, objects::Target, status::Cause};
+use std::sync::LazyLock;
+
+use api::{GroupVersionResource, Status, identity, meta, objects::Target, scan::Selection, status::Cause};
 use registry::{Registry, references};
 use serde_json::{Value, json};
 
@@ -14,6 +16,21 @@ use crate::{
     limits,
     request::Attributes,
 };
+
+/// The fields that this module reads from pods, Secrets, ServiceAccounts and Nodes.
+static FIELDS: LazyLock<Selection> = LazyLock::new(|| {
+    let paths = [
+        "metadata.annotations",
+        "metadata.name",
+        "metadata.namespace",
+        "metadata.uid",
+        "spec.nodeName",
+        "spec.serviceAccountName",
+        "spec.volumes",
+        "type",
+    ];
+    Selection::only(paths.map(|path| path.split('.')))
+});
 
 /// Answers a TokenRequest for the account that `target` names.
 pub async fn answer(
@@ -125,10 +142,12 @@ fn audiences(spec: &Value, issuer: &Issuer) -> Vec<String> {
     if asked.is_empty() { issuer.audiences().to_vec() } else { asked }
 }
 
+/// Reads the [`FIELDS`] of an object.
 async fn read(registry: &Registry, resource: &str, namespace: &str, name: &str) -> Result<Value, Status> {
     let target = Target::new(GroupVersionResource::new("", "v1", resource), namespace, name);
     let json = registry.get(&target, "").await?;
-    serde_json::from_slice(&json).map_err(Status::internal)
+    let json = std::str::from_utf8(&json).map_err(Status::internal)?;
+    FIELDS.parse(json).map_or_else(|| serde_json::from_str(json).map_err(Status::internal), Ok)
 }
 
 /// Names in `about` what the token is bound to. Answers the pod, if it is one.

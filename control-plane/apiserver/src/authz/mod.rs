@@ -10,6 +10,7 @@ pub mod expressions;
 pub mod impersonate;
 mod ingress;
 pub mod node;
+mod node_graph;
 pub mod policy;
 pub mod rbac;
 pub mod review;
@@ -87,6 +88,7 @@ pub struct Authorizer {
     registry: Registry,
     policy: Arc<RwLock<rbac::Policy>>,
     chain: Arc<ArcSwap<Chain>>,
+    graph: Arc<node_graph::Graph>,
     changes: watch::Sender<()>,
     /// How many sources of rules have lost their watch and are not read again yet.
     behind: watch::Sender<usize>,
@@ -100,6 +102,7 @@ impl Authorizer {
             registry,
             policy: Arc::default(),
             chain: Arc::default(),
+            graph: Arc::default(),
             changes: watch::Sender::new(()),
             behind: watch::Sender::new(0),
             revocations,
@@ -145,7 +148,7 @@ impl Authorizer {
         let mut outcome = Decision::NoOpinion(String::new());
         for step in &chain.0 {
             let decision = match (step, who.node()) {
-                (Step::Node, Some(name)) => node::authorize(&self.registry, name, what),
+                (Step::Node, Some(name)) => node::authorize(&self.registry, &self.graph, name, what),
                 (Step::Node, None) => continue,
                 (Step::Rbac, Some(_)) if node::governs(what) && chain.has_node() => continue,
                 (Step::Rbac, _) => self.policy.read().authorize(&who.caller, what),

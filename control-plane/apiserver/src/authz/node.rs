@@ -6,10 +6,10 @@
 //! refused here of the kinds it [`governs`] no role can grant.
 
 use api::{GroupVersionResource, pointer::text, selector::FieldSelector};
-use registry::{Encoded, Registry, references};
+use registry::{Encoded, Registry};
 use serde_json::Value;
 
-use super::{Decision, ingress};
+use super::{Decision, ingress, node_graph::Graph};
 use crate::{authn::token::bound, request::Attributes};
 
 const LEASE_NAMESPACE: &str = "kube-node-lease";
@@ -28,7 +28,7 @@ pub fn governs(what: &Attributes) -> bool {
 }
 
 /// Decides for the node `name`.
-pub fn authorize(registry: &Registry, name: &str, what: &Attributes) -> Decision {
+pub(super) fn authorize(registry: &Registry, graph: &Graph, name: &str, what: &Attributes) -> Decision {
     if !what.is_resource() {
         let opens_tunnel = what.verb == "get" && what.path == crate::dialer::PATH;
         return if opens_tunnel { allow() } else { refuse("") };
@@ -37,15 +37,15 @@ pub fn authorize(registry: &Registry, name: &str, what: &Attributes) -> Decision
         ("", "nodes") => own_node(name, what),
         ("", "pods") => own_pods(registry, name, what),
         ("", "configmaps") if reads_node_settings(what) => allow(),
-        ("", "secrets" | "configmaps") => referenced(registry, name, what),
-        ("", "persistentvolumeclaims") => claim(registry, name, what),
-        ("", "persistentvolumes") => volume(registry, name, what),
+        ("", "secrets" | "configmaps") => referenced(registry, graph, name, what),
+        ("", "persistentvolumeclaims") => claim(registry, graph, name, what),
+        ("", "persistentvolumes") => volume(registry, graph, name, what),
         ("", "serviceaccounts") => token(registry, name, what),
         ("certificates.k8s.io", "podcertificaterequests") => own_certificate_requests(registry, name, what),
         ("coordination.k8s.io", "leases") => own_lease(name, what),
         ("storage.k8s.io", "csinodes") => own_named(name, what, "get create update patch delete"),
         ("storage.k8s.io", "volumeattachments") => own_attachment(registry, name, what),
-        ("resource.k8s.io", "resourceclaims") => resource_claim(registry, name, what),
+        ("resource.k8s.io", "resourceclaims") => resource_claim(registry, graph, name, what),
         ("resource.k8s.io", "resourceslices") => own_slices(registry, name, what),
         _ => shared(what),
     }
@@ -203,23 +203,11 @@ fn node_of(registry: &Registry, what: &Attributes) -> Option<String> {
     Some(text(&object, "/spec/nodeName").to_owned())
 }
 
-fn resource_claim(registry: &Registry, name: &str, what: &Attributes) -> Decision {
+fn resource_claim(registry: &Registry, graph: &Graph, name: &str, what: &Attributes) -> Decision {
     if what.verb != "get" || what.name.is_empty() || !what.subresource.is_empty() {
         return refuse("can only get individual resources of this type");
     }
-    // Claims that were made from a template or for extended resources are named in the status, which only the control plane writes.
-    let made = |pod: &Value| {
-        let statuses = pod.pointer("/status/resourceClaimStatuses").and_then(Value::as_array);
-        let extended = pod.pointer("/status/extendedResourceClaimStatus");
-        statuses
-            .into_iter()
-            .flatten()
-            .chain(extended)
-            .any(|status| text(status, "/resourceClaimName") == what.name)
-    };
-    let found = any_pod(registry, name, &what.namespace, "", |pod| {
-        names(pod, "resourceclaims", &what.name) || made(pod)
-    });
+    let found = graph.connects(registry, name, "resourceclaims", &what.namespace, &what.name);
     if found { allow() } else { refuse(no_relationship(name)) }
 }
 
@@ -227,18 +215,16 @@ fn no_relationship(name: &str) -> String {
     format!("no relationship found between node {name:?} and this object").replace('"', "'")
 }
 
-fn referenced(registry: &Registry, name: &str, what: &Attributes) -> Decision {
+fn referenced(registry: &Registry, graph: &Graph, name: &str, what: &Attributes) -> Decision {
     if !what.is_read_only() || !what.subresource.is_empty() {
         return refuse("can only read resources of this type");
     }
     if what.name.is_empty() || what.namespace.is_empty() {
         return refuse("can only read namespaced object of this type");
     }
-    let quoted = Value::from(what.name.as_str()).to_string();
-    let found =
-        any_pod(registry, name, &what.namespace, &quoted, |pod| names(pod, &what.resource, &what.name))
-            || ingress::is_served(registry, what)
-            || what.resource == "secrets" && of_volume(registry, name, what);
+    let found = graph.connects(registry, name, &what.resource, &what.namespace, &what.name)
+        || ingress::is_served(registry, what)
+        || what.resource == "secrets" && of_volume(registry, graph, name, what);
     if found { allow() } else { refuse(no_relationship(name)) }
 }
 
@@ -246,7 +232,7 @@ fn referenced(registry: &Registry, name: &str, what: &Attributes) -> Decision {
 const IN_PERSISTENT_VOLUME: &[&str] = &["nodePublishSecretRef", "nodeStageSecretRef", "nodeExpandSecretRef"];
 
 /// Whether a driver needs the secret for a volume that a pod of the node has.
-fn of_volume(registry: &Registry, node: &str, what: &Attributes) -> bool {
+fn of_volume(registry: &Registry, graph: &Graph, node: &str, what: &Attributes) -> bool {
     let Some(volumes) = registry.cached(&GroupVersionResource::new("", "v1", "persistentvolumes")) else {
         return false;
     };
@@ -265,13 +251,13 @@ fn of_volume(registry: &Registry, node: &str, what: &Attributes) -> bool {
         let claim = at("name");
         is_named
             && !claim.is_empty()
-            && any_pod(registry, node, at("namespace"), "", |pod| names(pod, "persistentvolumeclaims", claim))
+            && graph.connects(registry, node, "persistentvolumeclaims", at("namespace"), claim)
     };
     let mut named = volumes.iter().filter(|volume| has_name(volume));
     named.any(|volume| serde_json::from_slice::<Value>(&volume.json.bytes()).is_ok_and(&is_its))
 }
 
-fn claim(registry: &Registry, name: &str, what: &Attributes) -> Decision {
+fn claim(registry: &Registry, graph: &Graph, name: &str, what: &Attributes) -> Decision {
     let served = match what.subresource.as_str() {
         "" => what.verb == "get",
         "status" => verb_is(what, "get update patch"),
@@ -280,14 +266,13 @@ fn claim(registry: &Registry, name: &str, what: &Attributes) -> Decision {
     if !served || what.name.is_empty() {
         return refuse("can only get individual resources of this type");
     }
-    let found =
-        any_pod(registry, name, &what.namespace, "", |pod| names(pod, "persistentvolumeclaims", &what.name));
+    let found = graph.connects(registry, name, "persistentvolumeclaims", &what.namespace, &what.name);
     if found { allow() } else { refuse(no_relationship(name)) }
 }
 
 /// A node reads the volumes of its pods. It also reads and marks its own local volumes (NodeRestriction limits the patch), and may learn
 /// that a volume does not exist, which it verifies before it erases data.
-fn volume(registry: &Registry, name: &str, what: &Attributes) -> Decision {
+fn volume(registry: &Registry, graph: &Graph, name: &str, what: &Attributes) -> Decision {
     let is_get = what.verb == "get";
     let is_served = is_get || what.verb == "patch" && what.subresource.is_empty();
     if !is_served || what.name.is_empty() {
@@ -308,7 +293,7 @@ fn volume(registry: &Registry, name: &str, what: &Attributes) -> Decision {
         let is_used = || {
             !namespace.is_empty()
                 && !claim.is_empty()
-                && any_pod(registry, name, namespace, "", |pod| names(pod, "persistentvolumeclaims", claim))
+                && graph.connects(registry, name, "persistentvolumeclaims", namespace, claim)
         };
         if is_local { is_own || is_used() } else { is_get && is_used() }
     });
@@ -333,50 +318,9 @@ fn field<'a>(object: &'a Encoded, path: &str) -> &'a str {
     object.fields.get(path).unwrap_or_default()
 }
 
-/// Whether a pod of one namespace that is bound to the node passes the test. There are at most a few hundred, and each can be
-/// large: only those whose JSON contains `mention` are decoded, one at a time.
-fn any_pod(
-    registry: &Registry,
-    node: &str,
-    namespace: &str,
-    mention: &str,
-    test: impl Fn(&Value) -> bool,
-) -> bool {
-    let Some(pods) = registry.cached(&GroupVersionResource::new("", "v1", "pods")) else { return false };
-    pods.on_node(node).in_namespace(namespace).any(|pod| {
-        let json = pod.json.bytes();
-        let json = std::str::from_utf8(&json).unwrap_or_default();
-        json.contains(mention) && serde_json::from_str(json).is_ok_and(|pod: Value| test(&pod))
-    })
-}
-
-/// Whether a pod names an object. A mirror pod names nothing: a node writes it, and would get what it names.
-fn names(pod: &Value, resource: &str, name: &str) -> bool {
-    if references::is_mirror(pod) {
-        return false;
-    }
-    references::of(pod).iter().any(|reference| reference.resource == resource && reference.name == name)
-        || resource == "persistentvolumeclaims"
-            && references::ephemeral_claims(pod).any(|claim| claim == name)
-}
-
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
-
-    #[test]
-    fn what_a_mirror_pod_names_opens_nothing() {
-        let pod = |annotations: Value| {
-            json!({"metadata": {"name": "p", "annotations": annotations}, "spec": {"volumes": [
-                {"name": "a", "secret": {"secretName": "s"}}, {"name": "b", "ephemeral": {}}]}})
-        };
-        let plain = pod(json!({}));
-        assert!(names(&plain, "secrets", "s") && names(&plain, "persistentvolumeclaims", "p-b"));
-        assert!(!names(&plain, "secrets", "other") && !names(&plain, "configmaps", "s"));
-        assert!(!names(&pod(json!({"kubernetes.io/config.mirror": "x"})), "secrets", "s"));
-    }
 
     #[test]
     fn a_selector_must_require_the_node() {
