@@ -109,6 +109,8 @@ pub const LIVENESS_INTERVAL: Duration = Duration::from_millis(250);
 pub const LIVENESS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Such connections in a row without an answer after which the leader's machine counts as unreachable. One may be a lost packet.
 pub const LIVENESS_UNANSWERED: u32 = 2;
+/// Values that an interner remembers. The pods of one workload arrive close together, so recent values suffice.
+pub(crate) const INTERNED_VALUES_MAX: u64 = 1_024;
 /// Events waiting to be written; beyond it they are dropped and counted: they must never slow a control loop.
 pub const EVENTS_PENDING_MAX: usize = 1_000;
 /// Events that are written in one call. Each takes a seat of the API server, so more would crowd out the work that they report.

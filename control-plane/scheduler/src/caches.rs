@@ -1,7 +1,11 @@
 //! What the scheduler follows of the API.
 
 use api::Reason;
-use client::{Client, Informer, Informers, informer::Selection, typed::resource_of};
+use client::{
+    Client, Informer, Informers,
+    informer::{Interner, Selection},
+    typed::resource_of,
+};
 use k8s_openapi::api::{
     apps::v1::{ReplicaSet, StatefulSet},
     core::v1::{
@@ -40,8 +44,9 @@ pub(crate) struct Caches {
 
 impl Caches {
     pub(crate) fn new(informers: &Informers) -> Self {
-        let pods = informers.custom(&resource_of::<Pod>(), Selection::default());
-        pods.share_with(KnownPod::share);
+        let pods = informers.custom::<KnownPod>(&resource_of::<Pod>(), Selection::default());
+        let recent = Interner::default();
+        pods.share_with(move |pod, other| pod.share(other, &recent));
         Self {
             pods,
             nodes: informers.get(),

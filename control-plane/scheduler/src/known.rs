@@ -2,14 +2,17 @@
 
 use std::sync::Arc;
 
-use client::informer::Cached;
+use client::informer::{Cached, Interner};
 use k8s_openapi::{
     api::core::v1::{Pod as KubePod, PodCondition},
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 use serde::Deserialize;
 
-use crate::{pod::Pod, projection::Projection};
+use crate::{
+    pod::{Pod, Requirements},
+    projection::Projection,
+};
 
 /// A pod as the API last showed it.
 #[derive(Deserialize)]
@@ -29,12 +32,13 @@ impl KnownPod {
         self.pod.uid == uid && !self.pod.terminating
     }
 
-    /// Uses the other pod's requirements if they are equal. They are most of a pod's size.
-    pub(crate) fn share(&mut self, other: &Self) {
-        let theirs = &other.pod.requirements;
-        if self.pod.requirements.class == theirs.class && self.pod.requirements == *theirs {
-            Arc::make_mut(&mut self.pod).requirements = Arc::clone(theirs);
+    /// Reuses equal requirements of the other pod or of a recent one. They are most of a pod's size.
+    pub(crate) fn share(&mut self, other: &Self, recent: &Interner<Requirements>) {
+        let (own, theirs) = (&mut Arc::make_mut(&mut self.pod).requirements, &other.pod.requirements);
+        if own.class == theirs.class && (Arc::ptr_eq(own, theirs) || *own == *theirs) {
+            *own = Arc::clone(theirs);
         }
+        recent.intern(own.class, own);
     }
 }
 

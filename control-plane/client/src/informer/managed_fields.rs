@@ -10,7 +10,7 @@ use serde::{
 use serde_json::value::RawValue;
 
 /// The object with `null` in their place; as it is if it has none or cannot be read.
-pub(super) fn cut(body: &[u8]) -> Cow<'_, [u8]> {
+pub(crate) fn cut(body: &[u8]) -> Cow<'_, [u8]> {
     let Some(range) = std::str::from_utf8(body).ok().and_then(find) else { return Cow::Borrowed(body) };
     Cow::Owned([&body[..range.start], b"null".as_slice(), &body[range.end..]].concat())
 }

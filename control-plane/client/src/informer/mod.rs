@@ -12,7 +12,8 @@
 //! handler or an index that panics over one object goes on with the next.
 
 mod factory;
-mod managed_fields;
+mod interner;
+pub(crate) mod managed_fields;
 mod reflect;
 mod store;
 mod term;
@@ -36,7 +37,10 @@ use serde::{Deserialize, de::DeserializeOwned};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
-pub use self::factory::{Informers, Selection};
+pub use self::{
+    factory::{Informers, Selection},
+    interner::Interner,
+};
 use self::{
     store::{AnyChange, Store, Stored},
     term::Barrier,
@@ -262,7 +266,7 @@ impl<K: Cached> Informer<K> {
 
     /// From now on, each object that arrives is passed to `share` together with its earlier state and its neighbours by
     /// name, one at a time. `share` saves memory by letting the first use the second's copy of equal parts.
-    pub fn share_with(&self, share: fn(&mut K, &K)) {
+    pub fn share_with(&self, share: impl Fn(&mut K, &K) + Send + Sync + 'static) {
         let share = move |object: &mut dyn Stored, other: &dyn Stored| {
             let object: &mut dyn Any = object;
             share(object.downcast_mut().expect(ONE_TYPE), typed_ref(other));

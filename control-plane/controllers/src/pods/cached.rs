@@ -3,9 +3,13 @@
 //! A whole pod of k8s-openapi takes some 12 KB, because each container and each volume has room for all that it could be. Who needs
 //! another field adds it here. What the pods of one workload have in common, they hold once.
 
-use std::{ops::Deref, sync::Arc};
+use std::{
+    hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher},
+    ops::Deref,
+    sync::Arc,
+};
 
-use client::{labels::Labels, refs};
+use client::{informer::Interner, labels::Labels, refs};
 use k8s_openapi::{
     Metadata, Resource,
     api::core::v1::{
@@ -148,9 +152,13 @@ impl Pod {
         self.annotations.iter().flatten().find(|(name, _)| name == key).map(|(_, value)| value)
     }
 
-    /// Uses the other pod's copy of what is equal.
-    pub(super) fn share(&mut self, other: &Self) {
+    /// Reuses equal parts of the other pod, and equal labels of a recent one.
+    pub(super) fn share(&mut self, other: &Self, recent: &Interner<Labels>) {
         share(&mut self.labels, &other.labels);
+        if let Some(labels) = &mut self.labels {
+            let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(&**labels);
+            recent.intern(hash, labels);
+        }
         share(&mut self.annotations, &other.annotations);
         if let (Some(own), Some(other)) = (&mut self.spec, &other.spec) {
             share(&mut own.tolerations, &other.tolerations);

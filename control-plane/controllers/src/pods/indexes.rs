@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use client::{Informer, Informers, labels::Labels, refs};
+use client::{Informer, Informers, informer::Interner, labels::Labels, refs};
 
 use super::{Pod, is_active, is_ready, is_terminal, node_name};
 use crate::label_index;
@@ -19,7 +19,8 @@ const ORPHANS: &str = "orphans";
 /// All pods.
 pub(crate) fn follow(informers: &Informers) -> Informer<Pod> {
     let pods = informers.get::<Pod>();
-    pods.share_with(Pod::share);
+    let recent = Interner::default();
+    pods.share_with(move |pod, other| pod.share(other, &recent));
     pods.add_index(BY_NODE, |pod| match node_name(pod) {
         "" => Vec::new(),
         node => vec![node.to_owned()],

@@ -181,6 +181,7 @@ mod tests {
         };
         create("db-1", "db").await;
         create("web-2", "web").await;
+        create("web-2-between", "db").await;
         create("web-3", "web").await;
         let pods = follow(&client::Informers::new(objects, tokio_util::sync::CancellationToken::new()));
         let mut changes = pods.changes();
