@@ -15,7 +15,11 @@ use kube_core::Resource;
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 
-use crate::{Error, limits, refs, repair};
+use crate::{
+    Error,
+    informer::{PartialObject, managed_fields},
+    limits, refs, repair,
+};
 
 /// The Rust type of a resource: a type of k8s-openapi, or one made with `#[derive(kube::CustomResource)]`.
 pub trait Object:
@@ -284,6 +288,28 @@ impl Client {
         Ok(())
     }
 
+    /// Like [`Self::update_status`], but does not decode the response.
+    pub async fn send_status<K: Object>(&self, object: &K) -> Result<(), Error> {
+        let target = target_of(object).subresource("status");
+        let body = self.objects.update(&target, encode(object)?, &self.options).await;
+        body.map(drop).map_err(|s| failed("update", &target, s))
+    }
+
+    /// Sends a JSON merge patch for an object, or a subresource of it, and does not decode the response.
+    pub async fn send_merge<K: Object>(
+        &self,
+        object: &K,
+        subresource: &str,
+        patch: &Value,
+    ) -> Result<(), Error> {
+        let target = target_of(object).subresource(subresource);
+        let body = self
+            .objects
+            .patch(&target, PatchType::Merge, Bytes::from(patch.to_string()), &self.options)
+            .await;
+        body.map(drop).map_err(|s| failed("patch", &target, s))
+    }
+
     /// Creates many objects in one call; each has its own outcome, in order.
     pub async fn create_many<K: Object>(&self, objects: &[K]) -> Result<Vec<Result<K, Error>>, Error> {
         let mut writes = Vec::with_capacity(objects.len());
@@ -292,6 +318,20 @@ impl Client {
         }
         let outcomes = self.batch::<K>("create", writes).await?;
         Ok(outcomes.into_iter().map(|outcome| outcome.and_then(|body| decode(&body))).collect())
+    }
+
+    /// Like [`Self::create_many`], for objects that are already encoded. Returns only their metadata, without managed fields.
+    pub async fn create_encoded<K: Object>(
+        &self,
+        objects: Vec<(Target, Bytes)>,
+    ) -> Result<Vec<Result<PartialObject, Error>>, Error> {
+        let writes: Vec<Write> =
+            objects.into_iter().map(|(target, body)| Write::Create(target, body)).collect();
+        let outcomes = self.batch::<K>("create", writes).await?;
+        Ok(outcomes
+            .into_iter()
+            .map(|outcome| outcome.and_then(|body| decode(&managed_fields::cut(&body))))
+            .collect())
     }
 
     /// Deletes many objects of one namespace, named with their UIDs, in one call; each has its own outcome.

@@ -10,7 +10,7 @@ use k8s_openapi::{
 use serde_json::{Value, json};
 
 use crate::{
-    template::{comparable, template_hash},
+    template::{is_same, template_hash},
     writes::{delete_seen, if_found},
 };
 
@@ -59,8 +59,7 @@ pub(crate) async fn sync<O: Object>(
         owned.into_iter().filter(|r| refs::is_controlled_by(&r.metadata, refs::uid(owner))).collect();
     known.sort_by_key(|r| (r.revision, refs::name(&**r).to_owned()));
     let highest = known.last().and_then(|r| r.revision).unwrap_or(0);
-    let same =
-        |r: &Arc<ControllerRevision>| template(r).is_some_and(|t| comparable(&t) == comparable(wanted));
+    let same = |r: &Arc<ControllerRevision>| template(r).is_some_and(|t| is_same(&t, wanted));
     let newest = match known.iter().rposition(same) {
         Some(index) => {
             let found = known.remove(index);
@@ -91,7 +90,7 @@ async fn create<O: Object>(
                 let found: ControllerRevision =
                     client.get(refs::namespace(owner), refs::name(&revision)).await?;
                 let ours = refs::is_controlled_by(&found.metadata, refs::uid(owner));
-                if ours && template(&found).is_some_and(|t| comparable(&t) == comparable(wanted)) {
+                if ours && template(&found).is_some_and(|t| is_same(&t, wanted)) {
                     return Ok(found);
                 }
                 refused = Some(error);

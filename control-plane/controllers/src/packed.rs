@@ -16,16 +16,33 @@ use k8s_openapi::{
         apps::v1::{Deployment, ReplicaSet},
         core::v1::ReplicationController,
     },
-    apimachinery::pkg::apis::meta::v1::ObjectMeta,
+    apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta},
 };
-use serde::{Deserialize, Deserializer, de::Error as _};
+use serde::{
+    Deserialize, Deserializer,
+    de::{DeserializeOwned, Error as _},
+};
+use serde_json::value::RawValue;
 
 /// A kind with a size and a selector.
 pub(crate) trait Workload: Object + k8s_openapi::Resource {
-    /// `spec.replicas`.
-    fn replicas(&self) -> Option<i32>;
-    /// The labels that its selector requires.
-    fn required_labels(&self) -> Option<&Labels>;
+    /// The type of `spec.selector`.
+    type Selector: DeserializeOwned;
+    /// The labels that a selector requires.
+    fn required_labels(selector: Self::Selector) -> Option<Labels>;
+}
+
+/// The fields that are decoded for every change.
+#[derive(Deserialize)]
+struct Head<S> {
+    metadata: ObjectMeta,
+    spec: Option<Spec<S>>,
+}
+
+#[derive(Deserialize)]
+struct Spec<S> {
+    replicas: Option<i32>,
+    selector: Option<S>,
 }
 
 /// One object, with the few fields that are read for the changes of others.
@@ -34,7 +51,7 @@ pub(crate) struct Packed<K> {
     pub(crate) metadata: ObjectMeta,
     pub(crate) replicas: Option<i32>,
     required_labels: Box<[(String, String)]>,
-    encoded: Box<[u8]>,
+    encoded: Box<RawValue>,
     kind: PhantomData<fn() -> K>,
 }
 
@@ -46,7 +63,7 @@ pub(crate) fn follow<K: Workload>(informers: &Informers) -> Informer<Packed<K>> 
 impl<K: Workload> Packed<K> {
     /// The whole object.
     pub(crate) fn unpack(&self) -> Result<K, Error> {
-        typed::decode(&self.encoded)
+        typed::decode(self.encoded.get().as_bytes())
     }
 
     /// Whether the labels are all that its selector requires. Its expressions may still refuse them.
@@ -57,14 +74,13 @@ impl<K: Workload> Packed<K> {
 
 impl<'de, K: Workload> Deserialize<'de> for Packed<K> {
     fn deserialize<D: Deserializer<'de>>(source: D) -> Result<Self, D::Error> {
-        let mut whole = K::deserialize(source)?;
-        whole.metadata_mut().managed_fields = None;
-        let encoded = serde_json::to_vec(&whole).map_err(D::Error::custom)?.as_slice().into();
-        let required_labels = whole.required_labels().cloned().into_iter().flatten().collect();
-        let mut metadata =
-            ObjectMeta { labels: None, annotations: None, ..std::mem::take(whole.metadata_mut()) };
+        let encoded = Box::<RawValue>::deserialize(source)?;
+        let head: Head<K::Selector> = serde_json::from_str(encoded.get()).map_err(D::Error::custom)?;
+        let (replicas, selector) = head.spec.map_or((None, None), |spec| (spec.replicas, spec.selector));
+        let required_labels = selector.and_then(K::required_labels).into_iter().flatten().collect();
+        let mut metadata = ObjectMeta { labels: None, annotations: None, ..head.metadata };
         metadata.owner_references.iter_mut().for_each(Vec::shrink_to_fit);
-        Ok(Self { metadata, replicas: whole.replicas(), required_labels, encoded, kind: PhantomData })
+        Ok(Self { metadata, replicas, required_labels, encoded, kind: PhantomData })
     }
 }
 
@@ -79,31 +95,50 @@ impl<K: Workload> Cached for Packed<K> {
 }
 
 impl Workload for Deployment {
-    fn replicas(&self) -> Option<i32> {
-        self.spec.replicas
-    }
+    type Selector = LabelSelector;
 
-    fn required_labels(&self) -> Option<&Labels> {
-        self.spec.selector.match_labels.as_ref()
+    fn required_labels(selector: LabelSelector) -> Option<Labels> {
+        selector.match_labels
     }
 }
 
 impl Workload for ReplicaSet {
-    fn replicas(&self) -> Option<i32> {
-        self.spec.replicas
-    }
+    type Selector = LabelSelector;
 
-    fn required_labels(&self) -> Option<&Labels> {
-        self.spec.selector.match_labels.as_ref()
+    fn required_labels(selector: LabelSelector) -> Option<Labels> {
+        selector.match_labels
     }
 }
 
 impl Workload for ReplicationController {
-    fn replicas(&self) -> Option<i32> {
-        self.spec.as_ref()?.replicas
+    type Selector = Labels;
+
+    fn required_labels(selector: Labels) -> Option<Labels> {
+        Some(selector)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn check<K: Workload + PartialEq>(selector: Value) {
+        let template = json!({"spec": {"containers": [{"name": "c", "args": ["x"]}]}});
+        let spec = json!({"replicas": 2, "selector": selector, "template": template});
+        let body = json!({"metadata": {"name": "w", "labels": {"c": "d"}}, "spec": spec}).to_string();
+        let packed: Packed<K> = typed::decode(body.as_bytes()).unwrap();
+        assert_eq!(packed.replicas, Some(2));
+        assert!(packed.may_select(Some(&Labels::from([("a".to_owned(), "b".to_owned())]))));
+        assert!(!packed.may_select(None));
+        assert_eq!(packed.unpack().unwrap(), typed::decode::<K>(body.as_bytes()).unwrap());
     }
 
-    fn required_labels(&self) -> Option<&Labels> {
-        self.spec.as_ref()?.selector.as_ref()
+    #[test]
+    fn a_packed_workload_has_its_size_and_selector_and_unpacks_whole() {
+        check::<Deployment>(json!({"matchLabels": {"a": "b"}}));
+        check::<ReplicaSet>(json!({"matchLabels": {"a": "b"}}));
+        check::<ReplicationController>(json!({"a": "b"}));
     }
 }

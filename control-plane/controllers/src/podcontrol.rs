@@ -2,7 +2,11 @@
 
 use std::sync::Arc;
 
-use client::{Client, Error, Expectations, Object, ObjectKey, error::chain, events::Recorder, refs};
+use bytes::Bytes;
+use client::{
+    Client, Error, Expectations, Object, ObjectKey, error::chain, events::Recorder, informer::PartialObject,
+    refs, typed,
+};
 use k8s_openapi::{
     api::core::v1::{Pod as KubePod, PodTemplateSpec},
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
@@ -42,15 +46,26 @@ impl PodControl {
     ) -> Result<usize, Error> {
         let key = ObjectKey::of(owner.metadata());
         let (mut made, mut batch) = (0, limits::SLOW_START_FIRST);
+        // The pods of a ReplicaSet are all equal, so they share one encoding.
+        let (mut previous, mut body) = (None::<Box<KubePod>>, Bytes::new());
         while made < count {
             let end = count.min(made + batch);
-            let pods: Vec<KubePod> = (made..end).map(build).collect();
-            let outcomes = self.client.create_many(&pods).await?;
+            let mut pods = Vec::with_capacity(end - made);
+            for pod in (made..end).map(build) {
+                let target = typed::target_of(&pod);
+                if previous.as_deref() != Some(&pod) {
+                    body = typed::encode(&pod)?;
+                    previous = Some(Box::new(pod));
+                }
+                pods.push((target, body.clone()));
+            }
+            let outcomes = self.client.create_encoded::<KubePod>(pods).await?;
             let (created, failed): (Vec<_>, Vec<_>) = outcomes.into_iter().partition(Result::is_ok);
-            let created: Vec<KubePod> = created.into_iter().filter_map(Result::ok).collect();
+            let created: Vec<PartialObject> = created.into_iter().filter_map(Result::ok).collect();
             self.expectations.created(&key, created.iter());
             for pod in &created {
-                self.recorder.normal(owner, "SuccessfulCreate", format!("Created pod: {}", refs::name(pod)));
+                let name = pod.metadata.name.as_deref().unwrap_or_default();
+                self.recorder.normal(owner, "SuccessfulCreate", format!("Created pod: {name}"));
             }
             if let Some(error) = failed.into_iter().find_map(Result::err) {
                 if !error.is_namespace_terminating() {
@@ -59,7 +74,7 @@ impl PodControl {
                 return Err(error);
             }
             made = end;
-            let fitting = limits::BATCH_BYTES / client::typed::encode(&pods[0])?.len();
+            let fitting = limits::BATCH_BYTES / body.len();
             batch = (batch * 2).min(fitting).clamp(1, limits::BATCH_WRITES);
         }
         Ok(made)

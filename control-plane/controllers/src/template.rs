@@ -16,8 +16,23 @@ pub(crate) fn template_hash(template: &PodTemplateSpec, collisions: Option<i32>)
     hash.to_string().bytes().map(|digit| char::from(LETTERS[usize::from(digit) % LETTERS.len()])).collect()
 }
 
+/// Whether two templates have the same [`comparable`] form. Building that form of a spec is expensive, and rarely needed: the specs
+/// are usually identical, or differ in an image.
+pub(crate) fn is_same(a: &PodTemplateSpec, b: &PodTemplateSpec) -> bool {
+    let metadata = |template: &PodTemplateSpec| {
+        comparable(&PodTemplateSpec { metadata: template.metadata.clone(), spec: None })
+    };
+    images(a).eq(images(b))
+        && metadata(a) == metadata(b)
+        && (a.spec == b.spec || comparable(a) == comparable(b))
+}
+
+fn images(template: &PodTemplateSpec) -> impl Iterator<Item = Option<&str>> {
+    template.spec.iter().flat_map(|spec| &spec.containers).map(|container| container.image.as_deref())
+}
+
 /// The template as a tree without the hash label, and without the difference between absent and empty.
-pub(crate) fn comparable(template: &PodTemplateSpec) -> Value {
+fn comparable(template: &PodTemplateSpec) -> Value {
     let mut tree = serde_json::to_value(template).expect("a decoded template encodes");
     if let Some(labels) = tree.pointer_mut("/metadata/labels").and_then(Value::as_object_mut) {
         labels.remove(HASH_LABEL);
@@ -40,4 +55,30 @@ fn prune(tree: &mut Value) {
 /// Absent and empty lists are the same to the API; an empty object is a choice (`emptyDir: {}`).
 fn is_empty(value: &Value) -> bool {
     value.is_null() || value.as_array().is_some_and(Vec::is_empty)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn templates_are_compared_without_the_hash_label_and_empty_lists() {
+        let template = |labels: Value, container: Value| -> PodTemplateSpec {
+            let template = json!({"metadata": {"labels": labels}, "spec": {"containers": [container]}});
+            serde_json::from_value(template).unwrap()
+        };
+        let base = template(json!({"a": "b"}), json!({"name": "c"}));
+        for (labels, container, expected) in [
+            (json!({"a": "b", "pod-template-hash": "h"}), json!({"name": "c"}), true),
+            (json!({"a": "b"}), json!({"name": "c", "args": []}), true),
+            (json!({"a": "b"}), json!({"name": "c", "args": ["x"]}), false),
+            (json!({"a": "b"}), json!({"name": "c", "image": "x"}), false),
+            (json!({"a": "x"}), json!({"name": "c"}), false),
+        ] {
+            let other = template(labels, container);
+            assert_eq!(is_same(&base, &other), expected, "{other:?}");
+        }
+    }
 }

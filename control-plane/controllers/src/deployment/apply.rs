@@ -93,8 +93,7 @@ impl Controller {
             "uid": refs::uid(deployment),
             "annotations": {revision::REVISION: revision.to_string()},
         }});
-        let (namespace, name) = (refs::namespace(deployment), refs::name(deployment));
-        self.client.merge::<Deployment>(namespace, name, &patch).await.map(|_| ())
+        self.client.send_merge(deployment, "", &patch).await
     }
 
     /// A merge patch: the revision annotation may just have changed the resource version, and nobody else
@@ -103,13 +102,11 @@ impl Controller {
         if deployment.status.as_ref() == Some(&status) {
             return Ok(());
         }
-        let (namespace, name) = (refs::namespace(deployment), refs::name(deployment));
-        let kind = api::objects::PatchType::Merge;
         // The hub of the cluster set writes the sum of all clusters.
         if client::placement::local_replicas(deployment).is_some() {
             if deployment.status.as_ref().and_then(|old| old.collision_count) != status.collision_count {
                 let patch = json!({"metadata": {"uid": refs::uid(deployment)}, "status": {"collisionCount": status.collision_count}});
-                self.client.patch::<Deployment>(namespace, name, "status", kind, &patch).await?;
+                self.client.send_merge(deployment, "status", &patch).await?;
             }
             return Ok(());
         }
@@ -125,6 +122,6 @@ impl Controller {
             "collisionCount": status.collision_count,
             "conditions": status.conditions,
         }});
-        self.client.patch::<Deployment>(namespace, name, "status", kind, &patch).await.map(|_| ())
+        self.client.send_merge(deployment, "status", &patch).await
     }
 }

@@ -10,7 +10,7 @@ use k8s_openapi::api::{
 
 use crate::{
     limits,
-    template::{comparable, template_hash},
+    template::{is_same, template_hash},
 };
 
 pub(super) const HASH_LABEL: &str = crate::template::HASH_LABEL;
@@ -34,7 +34,7 @@ pub(super) type Annotations = BTreeMap<String, String>;
 /// Whether the ReplicaSet has the Deployment's template, the hash label aside.
 pub(super) fn has_template(set: &ReplicaSet, template: &PodTemplateSpec) -> bool {
     let own = set.spec.template.as_ref();
-    own.is_some_and(|own| comparable(own) == comparable(template))
+    own.is_some_and(|own| is_same(own, template))
 }
 
 /// The number in an annotation.

@@ -32,7 +32,7 @@ impl<S: Replicated> Controller<S> {
         let mut status = status(view, pods, now);
         set_failure(&mut status, managed.as_ref().err().map(|(reason, error)| (*reason, why(error))));
         if let Some(changed) = set.changed(status) {
-            self.client.update_status(&changed).await?;
+            self.client.send_status(&changed).await?;
         }
         managed.map_err(|(_, error)| error)?;
         Ok(recheck(view, pods, now).map_or(After::Change, After::Delay))

@@ -126,7 +126,6 @@ mod tests {
         .unwrap();
         let view = controller.view().into_owned();
         assert_eq!(view.spec.replicas, Some(2));
-        assert_eq!(controller.required_labels(), Some(&[("a".to_owned(), "b".to_owned())].into()));
         let seen = view.status.unwrap();
         assert!(controller.changed(seen.clone()).is_none());
         let changed = controller.changed(ReplicaSetStatus { replicas: 3, ..seen }).unwrap();
