@@ -25,6 +25,7 @@
 //! | [`placement`] | how a Deployment's share of this cluster is written | cluster sets |
 //! | [`attachments`] | what volumes on nodes are called | who attaches them |
 //! | [`local_volumes`] | what provisioner and node agents say to each other | how data is kept |
+//! | [`volume_backups`], [`volume_tasks`] | the state of volume backups, and the orders to nodes | how data is copied |
 //! | [`events`] | aggregation and rate of Events | who reports |
 //! | [`fake`] | the verbs in memory, for tests | the real server |
 //!
@@ -67,6 +68,8 @@ pub mod remote_nodes;
 mod repair;
 pub mod taints;
 pub mod typed;
+pub mod volume_backups;
+pub mod volume_tasks;
 pub mod volumes;
 mod written;
 

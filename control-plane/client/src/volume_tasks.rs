@@ -1,0 +1,172 @@
+//! The contract between the volume backup controller and the node agents.
+//!
+//! A local volume can have copies on several nodes. Each copy has an epoch, and only the copy with the PersistentVolume's [`epoch`] may
+//! be mounted. The controller creates a [`VolumeTask`] for each step that a node must perform, and cancels it by deleting it.
+
+use k8s_openapi::{
+    ClusterResourceScope, Metadata, Resource, api::core::v1::PersistentVolume,
+    apimachinery::pkg::apis::meta::v1::ObjectMeta,
+};
+use serde::{Deserialize, Serialize};
+
+use crate::volumes::annotation;
+
+/// Annotation of a Node whose agent runs tasks and honors [`EPOCH`] and [`HOLD`].
+pub const SUPPORTED: &str = "volumes.kontiki.io/tasks";
+/// Annotation of a PersistentVolume with the epoch of its valid copy.
+pub const EPOCH: &str = "volumes.kontiki.io/epoch";
+/// Annotation of a PersistentVolume that forbids new mounts. Its value is the reason.
+pub const HOLD: &str = "volumes.kontiki.io/hold";
+
+/// One step of a backup, move or restore, for one node. Running it twice is harmless.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct VolumeTask {
+    #[serde(default)]
+    api_version: String,
+    #[serde(default)]
+    kind: String,
+    /// Standard object metadata.
+    pub metadata: ObjectMeta,
+    /// The order, which never changes.
+    pub spec: Spec,
+    /// The node's report.
+    #[serde(default)]
+    pub status: Status,
+}
+
+/// The order in a [`VolumeTask`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Spec {
+    /// The node that runs the task.
+    pub node_name: String,
+    /// The name of the PersistentVolume.
+    pub volume: String,
+    /// The epoch of the copy that the action refers to.
+    pub epoch: u64,
+    /// The work to do.
+    pub action: Action,
+}
+
+/// The work of a [`VolumeTask`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "type")]
+pub enum Action {
+    /// Backs up the live copy to the repository that is named after the volume.
+    Backup {
+        /// How concurrent writes are handled.
+        mode: Mode,
+    },
+    /// Makes the staged copy equal to a snapshot. The live copy is not touched.
+    Restore {
+        /// The repository, which is another volume's if the claim has a data source.
+        repository: String,
+        /// The restic snapshot ID.
+        snapshot: String,
+    },
+    /// Makes the staged copy the live one, and moves an older live copy to the trash.
+    Activate,
+    /// Moves a live copy with a lower epoch to the trash.
+    Retire {
+        /// Whether the copy may have writes that exist nowhere else, so that it must not expire.
+        keep: bool,
+    },
+    /// Removes the staged copy.
+    Abandon,
+}
+
+/// How a backup handles concurrent writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Mode {
+    /// Ignores them. The snapshot only shortens a later pass.
+    Live,
+    /// Captures a single point in time while pods run.
+    Consistent,
+    /// Waits until no pod uses the volume.
+    Final,
+}
+
+/// A node's report on a [`VolumeTask`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Status {
+    /// How far the task is.
+    pub phase: Phase,
+    /// The reason for a failure.
+    pub message: String,
+    /// The full ID of the snapshot that a backup created.
+    pub snapshot: String,
+    /// Bytes processed so far.
+    pub bytes_done: u64,
+    /// The size of the data, if known.
+    pub bytes_total: u64,
+}
+
+/// The life cycle of a [`VolumeTask`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Phase {
+    /// The node has not started it.
+    #[default]
+    Pending,
+    /// The node has started it.
+    Running,
+    /// Its result is durable.
+    Succeeded,
+    /// The node has given up.
+    Failed,
+}
+
+impl VolumeTask {
+    /// Creates a pending task.
+    pub fn new(name: String, spec: Spec) -> Self {
+        Self {
+            api_version: Self::API_VERSION.to_owned(),
+            kind: Self::KIND.to_owned(),
+            metadata: ObjectMeta { name: Some(name), ..ObjectMeta::default() },
+            spec,
+            status: Status::default(),
+        }
+    }
+
+    /// Whether the task has succeeded or failed.
+    pub fn is_finished(&self) -> bool {
+        matches!(self.status.phase, Phase::Succeeded | Phase::Failed)
+    }
+}
+
+impl Resource for VolumeTask {
+    const API_VERSION: &'static str = "kontiki.io/v1alpha1";
+    const GROUP: &'static str = "kontiki.io";
+    const KIND: &'static str = "VolumeTask";
+    const VERSION: &'static str = "v1alpha1";
+    const URL_PATH_SEGMENT: &'static str = "volumetasks";
+    type Scope = ClusterResourceScope;
+}
+
+impl Metadata for VolumeTask {
+    type Ty = ObjectMeta;
+
+    fn metadata(&self) -> &ObjectMeta {
+        &self.metadata
+    }
+
+    fn metadata_mut(&mut self) -> &mut ObjectMeta {
+        &mut self.metadata
+    }
+}
+
+/// The epoch of a volume's valid copy. It is 0 until the volume is first moved or restored.
+pub fn epoch(volume: &PersistentVolume) -> u64 {
+    annotation(&volume.metadata, EPOCH).and_then(|text| text.parse().ok()).unwrap_or(0)
+}
+
+/// The reason why a volume must not be mounted now, if any.
+pub fn hold(volume: &PersistentVolume) -> Option<&str> {
+    annotation(&volume.metadata, HOLD)
+}
+
+/// The path at which API servers serve a repository with restic's REST protocol. It ends with a slash.
+pub fn repository_path(repository: &str) -> String {
+    format!("/kontiki/v1/volumes/{repository}/")
+}
