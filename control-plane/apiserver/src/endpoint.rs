@@ -14,6 +14,7 @@ use bytes::Bytes;
 use fair_share::Budget;
 use futures::{Stream, StreamExt as _, stream::BoxStream};
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
+use http_body_util::{BodyExt as _, Limited};
 use parking_lot::RwLock;
 use registry::Caller;
 use tonic::body::Body as RequestBody;
@@ -65,6 +66,11 @@ pub trait Service: Send + Sync {
         limits::SERVICE_CALLS_MAX
     }
 
+    /// Replaces the usual limit on request bodies for this caller. Such a body is read only once the call may run.
+    fn upload_bytes_max(&self, _caller: &Caller) -> Option<usize> {
+        None
+    }
+
     /// How many streamed responses are open at once. The server divides them among tenants; further calls get a 429.
     fn streams_max(&self) -> usize {
         limits::SERVICE_STREAMS_MAX
@@ -86,11 +92,11 @@ pub struct Call {
     pub headers: HeaderMap,
     /// What the server or the embedding program has attached to it.
     pub extensions: http::Extensions,
-    /// Its body, at most 3 MiB. The audit log does not see it.
+    /// Its body, at most 3 MiB by default. The audit log does not see it.
     pub body: Bytes,
 }
 
-/// What a [`Service`] answers with the code 200.
+/// What a [`Service`] answers with the code 200, or 206 if it has a `Content-Range` header.
 pub struct Answer {
     content_type: &'static str,
     content: Content,
@@ -174,7 +180,17 @@ impl Services {
         let Registered { service, calls, streams } =
             self.0.read().get(name).cloned().ok_or_else(Status::no_such_resource)?;
         let (head, body) = request.into_parts();
-        let body = rest::body::read(body).await?;
+        let caller = &context.who.caller;
+        let (body, _permit) = match service.upload_bytes_max(caller) {
+            None => (rest::body::read(body).await?, inflight::wait(&calls, caller).await?),
+            Some(limit) => {
+                let permit = inflight::wait(&calls, caller).await?;
+                let body = Limited::new(body, limit).collect().await;
+                let body =
+                    body.map_err(|why| Status::bad_request(format!("unable to read the body: {why}")))?;
+                (body.to_bytes(), permit)
+            }
+        };
         let call = Call {
             caller: context.who.caller.clone(),
             method: head.method,
@@ -184,9 +200,11 @@ impl Services {
             extensions: head.extensions,
             body,
         };
-        let _permit = inflight::wait(&calls, &context.who.caller).await?;
         let Answer { content_type, content, headers } = service.serve(call).await?;
         let mut response = match content {
+            Content::Whole(body) if headers.contains_key(http::header::CONTENT_RANGE) => {
+                reply::bytes(206, content_type, body)
+            }
             Content::Whole(body) => reply::bytes(200, content_type, body),
             Content::Stream(pieces) => {
                 let slot = streams.try_acquire(&tenant(&context.who.caller)).ok_or_else(inflight::refused)?;

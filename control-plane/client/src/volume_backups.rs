@@ -66,6 +66,8 @@ pub struct State {
     pub failure: Option<Outcome>,
     /// Whether the cluster was restored, and no node has shown since that it has the data.
     pub is_unconfirmed: bool,
+    /// When the volume last switched to another copy, or the cluster was restored.
+    pub switched: i64,
 }
 
 /// A running backup, move or restore.

@@ -73,6 +73,8 @@ pub enum Writer {
     Plugin(&'static str),
     /// The node that the object is named after.
     Node,
+    /// The node in the object's `spec.nodeName`, for updates that leave the spec unchanged.
+    AssignedNode,
     /// Users who may apply this verb and resource to the Node that the object is named after.
     NodePermission(&'static str, &'static str),
 }
@@ -170,6 +172,7 @@ pub fn forbidding_row(
     [old, new].into_iter().flatten().find_map(|object| {
         let row = row_of(group, resource, object)?;
         let is_allowed = row.is_writer(requester, meta::name(object))
+            || old.zip(new).is_some_and(|(old, new)| row.is_node_report(requester, old, new))
             || old.is_some_and(|old| row.is_harmless(requester, old, new) || is_cleanup(requester, old, new));
         (!is_allowed).then_some(row)
     })
@@ -203,6 +206,12 @@ impl Row {
             || requester.may(verb, group, resource, self.id)
     }
 
+    fn is_node_report(&self, requester: &dyn Requester, old: &Value, new: &Value) -> bool {
+        self.writers.contains(&Writer::AssignedNode)
+            && old["spec"] == new["spec"]
+            && old["spec"]["nodeName"].as_str().is_some_and(|node| Writer::Node.includes(requester, node))
+    }
+
     /// A storage version migration rewrites every object as it is. Other users must not: a change of `managedFields` alone creates a
     /// revision, which makes the writers' updates conflict and keeps the Lease of a dead leader from expiring.
     fn is_harmless(&self, requester: &dyn Requester, old: &Value, new: Option<&Value>) -> bool {
@@ -228,6 +237,8 @@ impl Writer {
             }
             Self::Plugin(plugin) => user.strip_prefix("system:kontiki:plugin:") == Some(plugin),
             Self::Node => identity::node_of(user, requester.groups()) == Some(name),
+            // Depends on the write: see `Row::is_node_report`.
+            Self::AssignedNode => false,
             Self::NodePermission(verb, resource) => requester.may(verb, "", resource, name),
         }
     }

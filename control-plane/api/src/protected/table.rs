@@ -3,7 +3,7 @@
 use super::{
     Marker::{Label, NoData},
     Restore, Row,
-    Writer::{self, Authorized, Controller, Group, Node, NodePermission, Plugin, User},
+    Writer::{self, AssignedNode, Authorized, Controller, Group, Node, NodePermission, Plugin, User},
 };
 use crate::{identity, revocation, traffic_claims};
 
@@ -16,6 +16,7 @@ const NODE: Resource = ("", "nodes", "Node", false);
 const LEASE: Resource = ("coordination.k8s.io", "leases", "Lease", false);
 const ENDPOINT_SLICE: Resource = ("discovery.k8s.io", "endpointslices", "EndpointSlice", false);
 const UPGRADE: Resource = ("kontiki.io", "upgrades", "Upgrade", false);
+const VOLUME_TASK: Resource = ("kontiki.io", "volumetasks", "VolumeTask", false);
 const WORK: Resource = ("multicluster.kontiki.io", "works", "Work", true);
 const CLUSTER_NETWORK: Resource = ("multicluster.kontiki.io", "clusternetworks", "ClusterNetwork", false);
 const EXPORTED_SERVICE: Resource = ("multicluster.kontiki.io", "exportedservices", "ExportedService", false);
@@ -114,6 +115,8 @@ table! {
     };
     /// The order to run another binary.
     UPGRADES = row("upgrades", UPGRADE, "*", "*", &[Plugin("upgrade")]);
+    /// The orders that give a node access to a volume's backups.
+    VOLUME_TASKS = row("volume-tasks", VOLUME_TASK, "*", "*", &[Plugin("volume-backups"), AssignedNode]);
     /// A Node holds the key with which its machine joined.
     NODES = row("nodes", NODE, "*", "*", &[Authorized]);
     /// The members of a cluster set.

@@ -132,8 +132,19 @@ fn writers_are_internal_identities_unless_kubernetes_has_them() {
             Writer::User(name) | Writer::Group(name) => (name, name.to_owned()),
             Writer::Controller(name) => (name, identity::service_account_user("kube-system", name)),
             Writer::Plugin(name) => (name, format!("system:kontiki:plugin:{name}")),
-            Writer::Authorized | Writer::Node | Writer::NodePermission(..) => continue,
+            Writer::Authorized | Writer::Node | Writer::AssignedNode | Writer::NodePermission(..) => continue,
         };
         assert_eq!(identity::is_internal(&subject), !upstream.contains(&name), "{subject}");
     }
+}
+
+#[test]
+fn a_node_only_reports_on_its_own_volume_tasks() {
+    let task = patched(&example(&VOLUME_TASKS), &json!({"spec": {"nodeName": "a", "volume": "own"}}));
+    let update = |user, patch| allows(user, &VOLUME_TASKS, Some(&task), Some(&patched(&task, &patch)));
+    assert!(update("system:node:a", json!({"status": {"phase": "Running"}})));
+    assert!(!update("system:node:b", json!({"status": {"phase": "Running"}})));
+    assert!(!update("system:node:a", json!({"spec": {"volume": "other"}})));
+    assert!(!allows("system:node:a", &VOLUME_TASKS, None, Some(&task)));
+    assert!(!allows("system:node:a", &VOLUME_TASKS, Some(&task), None));
 }

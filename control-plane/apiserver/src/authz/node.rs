@@ -22,6 +22,7 @@ pub fn governs(what: &Attributes) -> bool {
             | ("", "persistentvolumeclaims" | "persistentvolumes")
             | ("certificates.k8s.io", "podcertificaterequests")
             | ("coordination.k8s.io", "leases")
+            | ("kontiki.io", "volumetasks")
             | ("storage.k8s.io", "csinodes" | "volumeattachments")
             | ("resource.k8s.io", "resourceclaims" | "resourceslices")
     )
@@ -47,6 +48,7 @@ pub(super) fn authorize(registry: &Registry, graph: &Graph, name: &str, what: &A
         ("storage.k8s.io", "volumeattachments") => own_attachment(registry, name, what),
         ("resource.k8s.io", "resourceclaims") => resource_claim(registry, graph, name, what),
         ("resource.k8s.io", "resourceslices") => own_slices(registry, name, what),
+        ("kontiki.io", "volumetasks") => own_volume_tasks(registry, name, what),
         _ => shared(what),
     }
 }
@@ -194,6 +196,16 @@ fn own_certificate_requests(registry: &Registry, name: &str, what: &Attributes) 
         }
         _ => refuse(no_relationship(name)),
     }
+}
+
+/// A task grants access to backups, so a node can never write its spec.
+fn own_volume_tasks(registry: &Registry, name: &str, what: &Attributes) -> Decision {
+    let is_own = match (what.verb.as_str(), what.subresource.as_str()) {
+        ("list" | "watch", "") => selects_node(&what.field_selector, name),
+        ("get", "") | ("update" | "patch", "status") => node_of(registry, what).as_deref() == Some(name),
+        _ => false,
+    };
+    if is_own { allow() } else { refuse(no_relationship(name)) }
 }
 
 /// `spec.nodeName` of a stored object.

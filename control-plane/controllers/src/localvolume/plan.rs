@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use client::{
     local_volumes::{self, PROVISIONER},
-    refs,
+    refs, volume_backups, volume_tasks,
     volumes::{self, PROVISIONED_BY, SELECTED_NODE, annotation},
 };
 use jiff::Timestamp;
@@ -60,8 +60,12 @@ pub(super) fn provision(
     if group.is_some_and(|group| !matches!(group, "" | "snapshot.storage.k8s.io")) {
         return Provision::Nothing;
     }
-    if spec.data_source.is_some() || spec.data_source_ref.is_some() {
-        return Provision::Refuse("volumes of this class cannot begin with the data of others".into());
+    let snapshot = spec.data_source_ref.as_ref().filter(|source| {
+        source.kind == "VolumeSnapshot"
+            && source.namespace.as_deref().is_none_or(|of| of == refs::namespace(claim))
+    });
+    if snapshot.is_none() && (spec.data_source.is_some() || spec.data_source_ref.is_some()) {
+        return Provision::Refuse("the data source must be a VolumeSnapshot in the claim's namespace".into());
     }
     let Some(selected) = annotation(&claim.metadata, SELECTED_NODE) else {
         let why = "its volumes are directories of nodes, so volumeBindingMode must be WaitForFirstConsumer";
@@ -89,6 +93,15 @@ pub(super) fn provision(
                 {"matchExpressions": [{"key": HOSTNAME, "operator": "In", "values": [hostname]}]}]}},
         },
     });
+    if let Some(snapshot) = snapshot {
+        // An older agent would ignore the hold, and start the pod on an empty directory.
+        if annotation(&node.metadata, volume_tasks::SUPPORTED).is_none() {
+            return Provision::Elsewhere(format!("node {selected:?} cannot restore snapshots"));
+        }
+        let annotations = &mut volume["metadata"]["annotations"];
+        annotations[volume_backups::SOURCE] = snapshot.name.as_str().into();
+        annotations[volume_tasks::HOLD] = "it is being restored from a VolumeSnapshot".into();
+    }
     if refs::controller_of(&claim.metadata).is_some_and(|owner| owner.kind == "Pod") {
         volume["metadata"]["annotations"][EPHEMERAL] = "true".into();
     }
@@ -246,6 +259,17 @@ mod tests {
         let from =
             |group: &str| json!({"/spec|dataSourceRef": {"apiGroup": group, "kind": "K", "name": "n"}});
         assert!(matches!(of(from("snapshot.storage.k8s.io"), Some(&n1)), Provision::Refuse(_)));
+        let restored = json!({"/spec|dataSourceRef": {"apiGroup": "snapshot.storage.k8s.io", "kind": "VolumeSnapshot", "name": "s"}});
+        assert!(matches!(of(restored.clone(), Some(&n1)), Provision::Elsewhere(_)));
+        let mut capable = n1.clone();
+        capable
+            .metadata
+            .annotations
+            .get_or_insert_default()
+            .insert(volume_tasks::SUPPORTED.into(), "true".into());
+        let Provision::Make(held) = of(restored, Some(&capable)) else { panic!("no volume") };
+        assert!(volume_tasks::hold(&held).is_some());
+        assert_eq!(annotation(&held.metadata, volume_backups::SOURCE), Some("s"));
         assert_eq!(of(from("populators.example.com"), Some(&n1)), Provision::Nothing);
         assert_eq!(of(json!({"/spec|volumeName": "v"}), Some(&n1)), Provision::Nothing);
         assert_eq!(of(json!({asked: "example.com/disk"}), Some(&n1)), Provision::Nothing);

@@ -21,6 +21,9 @@ pub(super) struct StorageClass;
 /// See the module.
 pub(super) struct VolumeAttributesClass;
 
+/// The annotation that identifies the valid copy of a local volume.
+const EPOCH: &str = "volumes.kontiki.io/epoch";
+
 /// Fields of a volume that say what it is, and not where.
 const NO_SOURCES: [&str; 9] = [
     "accessModes",
@@ -121,8 +124,16 @@ impl Strategy for PersistentVolume {
     }
 
     fn validate_update(&self, old: &Value, new: &Value, causes: &mut Vec<Cause>) {
+        // Unlike upstream, a local volume can switch to a newer copy on another node. It can never switch back.
+        let has_moved = local_epoch(new) > local_epoch(old);
+        if local_epoch(new) < local_epoch(old) {
+            causes.push(Cause::forbidden(format!("metadata.annotations[{EPOCH}]"), "may not decrease"));
+        }
         let kept = |volume: &Value| {
             let mut volume = volume.clone();
+            if has_moved {
+                take(&mut volume, &["spec", "local", "path"]);
+            }
             if old.pointer("/spec/csi/controllerExpandSecretRef").is_none() {
                 take(&mut volume, &["spec", "csi", "controllerExpandSecretRef"]);
             }
@@ -144,11 +155,17 @@ impl Strategy for PersistentVolume {
             ));
         }
         let affinity = "/spec/nodeAffinity";
-        if old.pointer(affinity).is_some() && old.pointer(affinity) != new.pointer(affinity) {
+        if !has_moved && old.pointer(affinity).is_some() && old.pointer(affinity) != new.pointer(affinity) {
             let shown = new.pointer(affinity).unwrap_or(&Value::Null);
             causes.push(Cause::invalid("nodeAffinity", shown, IMMUTABLE));
         }
     }
+}
+
+fn local_epoch(volume: &Value) -> u64 {
+    let epoch =
+        volume["metadata"]["annotations"][EPOCH].as_str().filter(|_| volume["spec"]["local"].is_object());
+    epoch.and_then(|epoch| epoch.parse().ok()).unwrap_or(0)
 }
 
 impl Strategy for PersistentVolumeClaim {
@@ -328,6 +345,21 @@ mod tests {
 
     fn told(causes: &[Cause]) -> Vec<String> {
         causes.iter().map(|cause| format!("{}: {}", cause.field, cause.message)).collect()
+    }
+
+    #[test]
+    fn a_local_volume_changes_its_node_only_with_a_higher_epoch() {
+        for (source, epoch, node, faults) in [
+            ("local", "6", "b", 0),
+            ("local", "5", "b", 2),
+            ("local", "4", "a", 1),
+            ("hostPath", "6", "b", 2),
+        ] {
+            let volume = |epoch: &str, node: &str| json!({"metadata": {"annotations": {EPOCH: epoch}}, "spec": {source: {"path": node}, "nodeAffinity": node}});
+            let mut causes = Vec::new();
+            PersistentVolume.validate_update(&volume("5", "a"), &volume(epoch, node), &mut causes);
+            assert_eq!(causes.len(), faults, "{source} {epoch}");
+        }
     }
 
     #[test]
