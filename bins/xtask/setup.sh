@@ -156,9 +156,10 @@ for group; do
 		conda_forge kubernetes-client=1.34 kubectl
 		;;
 	test)
-		packages curl e2fsprogs etcd-client git libprotobuf-dev netbase openssl procps protobuf-compiler python3-grpcio python3-protobuf wireguard-go wireguard-tools
+		packages curl e2fsprogs etcd-client git libprotobuf-dev netbase openssl procps protobuf-compiler python3-grpcio python3-protobuf restic wireguard-go wireguard-tools xfsprogs
 		conda_forge cargo-nextest=0.9.132 cargo-nextest
 		conda_forge kubernetes-helm=4.2 helm
+		conda_forge restic=0.18 restic
 		conda_forge seaweedfs=4.18 weed
 		ensure etcd "$dir/usr/bin/etcd" unpack etcd-server
 		ensure "an image registry" "$dir/usr/bin/docker-registry" unpack docker-registry

@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::{
-    Component, agent_metrics, dns_process, image_import, ingress_proxy, peers, ranges,
+    Component, agent_metrics, agent_volumes, dns_process, image_import, ingress_proxy, peers, ranges,
     remote_nodes::RemoteNodes, resolver, tunnel,
 };
 pub use crate::{
@@ -243,6 +243,7 @@ impl Agent {
         let runtime = cri::Remote::new(&socket).map_err(Error::Cri)?;
         let runtime = Arc::new(runtime);
         let tunnels = Arc::new(tunnel::Tunnels::new(&options, &informers, runtime.clone()));
+        let volume_engine = agent_volumes::engine(&options, &informers);
         let counted = tunnels.clone();
         let supervisor = Supervisor::new(&options.name, objects.clone()).informers(informers);
         let monitor = supervisor.monitor();
@@ -283,6 +284,7 @@ impl Agent {
             };
             let agent = agent.isolated_by(isolate.clone()).with_prober(Arc::new(node_agent::TcpProber));
             Ok(agent
+                .with_volume_engine(volume_engine.clone())
                 .with_health_check(health.clone())
                 .with_readiness_check(readiness.clone())
                 .with_metrics(metrics.clone())

@@ -57,6 +57,8 @@ mod agent_join;
 mod agent_metrics;
 #[cfg(feature = "node")]
 mod agent_options;
+#[cfg(feature = "node")]
+mod agent_volumes;
 mod builder;
 mod built_in;
 mod cloud;

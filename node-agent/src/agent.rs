@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::{
-    Error, LogArchive, Options, Prober,
+    Error, LogArchive, Options, Prober, backup,
     cpu::{self, Cpus, topology::Topology},
     credential_provider::Providers,
     cri, csi, device, dra,
@@ -39,9 +39,10 @@ use crate::{
     pod_resources,
     pull_records::PullRecords,
     references::References,
+    resources::{Qos, class_cgroup},
     server::Server,
     shared::{HealthCheck, Isolate, Shared, WriteMetrics},
-    sys::{Clock, Kernel, Linux, kernel},
+    sys::{Clock, Kernel, Linux, cgroup, freezer, kernel},
 };
 
 /// A node agent, ready to run.
@@ -52,6 +53,7 @@ pub struct Agent {
     isolate: Option<Isolate>,
     log_archive: Option<Arc<dyn LogArchive>>,
     prober: Option<Arc<dyn Prober>>,
+    volume_engine: Option<Arc<dyn backup::Engine>>,
     health_checks: Vec<HealthCheck>,
     readiness_checks: Vec<HealthCheck>,
     metrics: Vec<(&'static str, WriteMetrics)>,
@@ -121,6 +123,9 @@ impl Agent {
                 options.host_root = None;
             }
         }
+        for class in [Qos::Guaranteed, Qos::Burstable, Qos::BestEffort] {
+            freezer::thaw_children(cgroup::MOUNT.as_ref(), &class_cgroup(&options.cgroup_root, class));
+        }
         let cpus = Cpus::load(&options, Topology::read())?;
         let credential_providers = Providers::load(&options)?;
         let server = match &options.server_tls {
@@ -154,6 +159,7 @@ impl Agent {
             isolate: None,
             log_archive: None,
             prober: None,
+            volume_engine: None,
             health_checks: Vec::new(),
             readiness_checks: Vec::new(),
             metrics: Vec::new(),
@@ -192,6 +198,13 @@ impl Agent {
     /// Probes the neighbors that the control plane assigns, and lets them probe this node.
     pub fn with_prober(mut self, prober: Arc<dyn Prober>) -> Self {
         self.prober = Some(prober);
+        self
+    }
+
+    /// Runs backups, restores and moves of local volumes with this engine.
+    pub fn with_volume_engine(mut self, engine: Arc<dyn backup::Engine>) -> Self {
+        self.volume_engine = Some(engine);
+        self.options.runs_volume_tasks = true;
         self
     }
 
@@ -271,6 +284,7 @@ impl Agent {
                 true => PullRecords::in_memory(),
                 false => PullRecords::load(&self.options.root_dir),
             },
+            probe_pauses: Default::default(),
             probes: Arc::new(Semaphore::new(limits::PROBES_AT_ONCE_MAX)),
             options: self.options,
             runtime: self.runtime,
@@ -309,6 +323,15 @@ impl Agent {
         }
         spawn(&mut parts, "pods", supervisor.run(shutdown.clone()));
         spawn(&mut parts, "volumes", gc::volumes::run(Arc::clone(&shared), shutdown.clone()));
+        if let Some(engine) = self.volume_engine {
+            let own = Selection::of_fields(&format!("spec.nodeName={}", shared.options.node_name));
+            let tasks = informers.separate().select(own).usually_absent();
+            spawn(
+                &mut parts,
+                "volume tasks",
+                backup::run(Arc::clone(&shared), engine, pods.clone(), tasks, shutdown.clone()),
+            );
+        }
         if let Some(server) = self.server {
             spawn(&mut parts, "server", server.run(Arc::clone(&shared), pods, shutdown.clone()));
         }

@@ -43,6 +43,7 @@
 //! through [`host::Host`], so that a simulated node runs the same logic.
 
 pub mod agent;
+pub mod backup;
 pub mod budget;
 pub mod checkpoint;
 pub mod cpu;

@@ -193,6 +193,28 @@ pub const LOG_CHUNKS_MAX: usize = 16;
 
 /// How often the agent asks which volumes of the node are no more.
 pub const VOLUME_GC: Duration = Duration::from_secs(30);
+/// Concurrent backups, and separately concurrent moves and restores. Each restic process needs 100 MB or more. Further tasks wait.
+pub const VOLUME_TRANSFERS_MAX: usize = 2;
+/// Time between two updates of a volume task's status.
+pub const VOLUME_PROGRESS: Duration = Duration::from_secs(2);
+/// How often a task checks whether pods have released a volume. This adds to the downtime of a move.
+pub const VOLUME_RELEASE_POLL: Duration = Duration::from_millis(200);
+/// How long it waits for that before it fails.
+pub const VOLUME_RELEASE_TIMEOUT: Duration = Duration::from_secs(600);
+/// Longest freeze of a pod for a backup, unless the pod sets its own. It allows for a few gigabytes of changed files.
+pub const FREEZE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The largest value that a pod can set. A frozen pod cannot terminate gracefully.
+pub const FREEZE_TIMEOUT_MAX: Duration = Duration::from_secs(600);
+/// Time for a thawed pod to work off its backlog before probes count again.
+pub const PROBE_PAUSE_AFTER_THAW: Duration = Duration::from_secs(2);
+/// Seconds after which a backup hook fails.
+pub const BACKUP_HOOK_TIMEOUT_S: i64 = 60;
+/// How long restic may retry requests without progress before its task fails.
+pub const BACKUP_RETRY_TIMEOUT: Duration = Duration::from_secs(20);
+/// Longest line of restic's output. A longer one fails the task.
+pub const BACKUP_LINE_BYTES_MAX: usize = 1024 * 1024;
+/// How much of an error message from restic or a hook is kept for an event.
+pub const BACKUP_OUTPUT_CHARS_MAX: usize = 300;
 /// Default time that a deleted local volume stays in the trash: long enough to notice a mistake on the next day.
 pub const TRASH_SECONDS: u64 = 24 * 3600;
 /// The time in the trash while the node has `DiskPressure`. Not zero, or any pod could erase the trash by filling the disk.

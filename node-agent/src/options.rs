@@ -59,6 +59,9 @@ pub struct Options {
     pub server_tls: Option<ServerTls>,
     /// Parent of all pod cgroups, as CRI understands it; empty for the root.
     pub cgroup_root: String,
+    /// Whether the Node advertises volume backups. [`Agent::with_volume_engine`](crate::Agent::with_volume_engine) sets this.
+    #[serde(skip)]
+    pub runs_volume_tasks: bool,
     /// What has to be left of memory, disk and process ids; with less, pods are evicted. As the kubelet's `evictionHard`, with its defaults.
     pub eviction_hard: BTreeMap<String, String>,
     /// The same with patience: pods are evicted when there was less for a whole grace period. As the kubelet's `evictionSoft`.
@@ -164,6 +167,7 @@ impl Default for Options {
             server_addr: SocketAddr::from((Ipv4Addr::UNSPECIFIED, api::listeners::AGENT.port)),
             server_tls: None,
             cgroup_root: String::new(),
+            runs_volume_tasks: false,
             eviction_hard: eviction::signal::DEFAULTS.map(|(name, text)| (name.into(), text.into())).into(),
             eviction_soft: BTreeMap::new(),
             eviction_soft_grace_period: BTreeMap::new(),

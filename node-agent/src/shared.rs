@@ -22,6 +22,7 @@ use crate::{
         report, status,
         terminations::Terminations,
     },
+    probe::Pauses,
     pull_records::PullRecords,
     references::References,
     sys::{Clock, Facts, Kernel, Pressure},
@@ -101,6 +102,8 @@ pub struct Shared {
     pub pull_records: PullRecords,
     /// Probes at once.
     pub probes: Arc<Semaphore>,
+    /// The pods that are frozen for a volume backup.
+    pub probe_pauses: Pauses,
     /// The machine.
     pub facts: Facts,
     /// The node, as pods' statuses show it.

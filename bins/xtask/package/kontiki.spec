@@ -9,6 +9,8 @@ Release: 1
 Summary: Kubernetes-compatible cluster in one binary
 License: Apache-2.0
 Requires: nftables, iproute
+# For volume backups. RHEL has it only in EPEL.
+Recommends: restic
 Recommends: ca-certificates
 
 %description

@@ -50,6 +50,10 @@ pub struct Subject {
     pub container_id: String,
     /// Where the pod is.
     pub pod_ip: String,
+    /// The UID of the pod.
+    pub pod_uid: String,
+    /// The pods that cannot respond now.
+    pub pauses: super::Pauses,
 }
 
 /// How long a probe may take.

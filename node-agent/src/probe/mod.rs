@@ -5,6 +5,7 @@
 
 pub mod check;
 pub mod http;
+mod pause;
 mod tally;
 
 use std::{
@@ -21,6 +22,7 @@ use tokio::{
     task::JoinSet,
 };
 
+pub use self::pause::Pauses;
 use self::{
     check::{Finding, Subject},
     tally::Tally,
@@ -220,6 +222,9 @@ impl Task {
             if self.is_over() {
                 return;
             }
+            if self.is_paused() {
+                continue;
+            }
             let Ok(permit) = self.context.at_once.acquire().await else { return };
             let mut check = self.context.host.probe(&self.subject, self.purpose, &self.probe);
             let in_turn = tokio::time::timeout(crate::limits::PROBE_TURN_MAX, &mut check).await;
@@ -228,8 +233,14 @@ impl Task {
                 Ok(finding) => finding,
                 Err(_) => check.await,
             };
-            self.take(&mut tally, &finding);
+            if !self.is_paused() {
+                self.take(&mut tally, &finding);
+            }
         }
+    }
+
+    fn is_paused(&self) -> bool {
+        self.subject.pauses.contains(&self.subject.pod_uid)
     }
 
     /// Liveness and readiness wait until the container has started.

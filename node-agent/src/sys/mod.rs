@@ -4,13 +4,16 @@
 pub mod authority;
 pub mod cgroup;
 pub mod clock;
+pub(crate) mod confine;
 pub mod counters;
 mod disk;
 pub mod facts;
+pub(crate) mod freezer;
 pub mod kernel;
 mod nfs;
 pub mod pressure;
 pub mod quota;
+pub(crate) mod snapshot;
 pub mod socket;
 pub mod tree;
 

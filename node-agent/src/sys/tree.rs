@@ -27,7 +27,7 @@ use tracing::warn;
 const DIRECTORY: OFlags = OFlags::DIRECTORY.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 
 /// Opens what has this name in a directory itself, be it a link, on the same file system.
-fn open_entry(at: BorrowedFd<'_>, name: &CStr, flags: OFlags) -> rustix::io::Result<OwnedFd> {
+pub(super) fn open_entry(at: BorrowedFd<'_>, name: &CStr, flags: OFlags) -> rustix::io::Result<OwnedFd> {
     let here = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV;
     openat2(at, name, flags | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty(), here)
 }
@@ -47,7 +47,10 @@ fn entries(directory: BorrowedFd<'_>) -> io::Result<Vec<(CString, bool)>> {
 }
 
 /// Calls `visit` for everything below a directory, directories before what is in them. What vanishes meanwhile is left out.
-fn walk(top: &OwnedFd, mut visit: impl FnMut(BorrowedFd<'_>, &CStr) -> io::Result<()>) -> io::Result<()> {
+pub(super) fn walk(
+    top: &OwnedFd,
+    mut visit: impl FnMut(BorrowedFd<'_>, &CStr) -> io::Result<()>,
+) -> io::Result<()> {
     let identity = |directory: &OwnedFd| fstat(directory).map(|found| (found.st_dev, found.st_ino));
     let mut look = |directory: &OwnedFd| -> io::Result<Vec<CString>> {
         let mut directories = Vec::new();

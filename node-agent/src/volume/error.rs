@@ -14,6 +14,11 @@ pub struct Failure {
 }
 
 impl Failure {
+    /// Whether the volume is being moved or restored.
+    pub(crate) fn is_on_hold(&self) -> bool {
+        matches!(&*self.source, Error::Local(error) if matches!(**error, local::Error::OnHold { .. }))
+    }
+
     pub(crate) fn new(volume: &str, error: impl Into<Error>) -> Self {
         Self { volume: volume.to_owned(), source: Box::new(error.into()) }
     }

@@ -22,7 +22,7 @@ set -euo pipefail
 self=$(realpath "$0")
 # Not in the target directory, where files that belong to root would make `cargo clean` fail.
 cache=${MACHINES_CACHE:-/var/cache/kontiki-machines}
-packages=systemd-sysv,dbus,sudo,procps,kmod,nftables,iproute2,iputils-ping,curl,ca-certificates,openssl,jq,busybox-static,socat,redis-tools
+packages=systemd-sysv,dbus,sudo,procps,kmod,nftables,iproute2,restic,iputils-ping,curl,ca-certificates,openssl,jq,busybox-static,socat,redis-tools
 # Count this up with each change of what `bootstrap` makes.
 root=$(realpath -m "$cache/root-1")
 lan=192.168.50 private=192.168.60

@@ -126,6 +126,7 @@ const CHECKS: &[(&str, Check)] = &[
     ("nodes", cluster::nodes),
     ("volumes", volumes::missing),
     ("trash", volumes::trash),
+    ("restic", volumes::restic),
     ("pods", network::pods),
     ("mtu", network::mtu),
     ("dns", network::dns),

@@ -1,6 +1,7 @@
 //! The checks of local persistent volumes.
 
 use client::local_volumes::CREATED_ON;
+use node_agent::backup::Version;
 
 use super::{Finding, Skip, Subject, Verdict};
 use crate::{
@@ -46,4 +47,28 @@ pub(super) fn trash(subject: &Subject) -> Result<Verdict, Skip> {
         )
     });
     Ok(Verdict::new(format!("deleted volumes: {}; see `kontiki volume list`", entries.len()), findings))
+}
+
+/// Nodes run restic for backups and moves, and servers to prune repositories.
+pub(super) fn restic(subject: &Subject) -> Result<Verdict, Skip> {
+    let has_volumes = |node: &kontiki::agent::Options| {
+        volumes::of_agent(&node.data_dir).list().is_ok_and(|all| !all.is_empty())
+    };
+    let is_needed =
+        subject.config.text("backup-location").is_some() || subject.node.as_ref().is_some_and(has_volumes);
+    let version = Version::of("restic".as_ref());
+    let summary = match version {
+        Some(found) if found < Version::INCREMENTAL => {
+            format!("version {}.{}; with 0.17 or later, moving a volume has less downtime", found.0, found.1)
+        }
+        Some(Version(major, minor)) => format!("version {major}.{minor}"),
+        None => "not installed; only backups and moves of local volumes need it".to_owned(),
+    };
+    let finding = (is_needed && version.is_none()).then(|| {
+        Finding::new(
+            "Local volumes cannot be backed up, restored or moved without restic 0.14 or later",
+            "apt-get install restic   # or: dnf install restic",
+        )
+    });
+    Ok(Verdict::new(summary, finding))
 }

@@ -6,7 +6,12 @@ use std::{
     path::PathBuf,
 };
 
-use client::{fake, local_volumes::CREATED_ON, typed::Deletion};
+use client::{
+    fake,
+    local_volumes::CREATED_ON,
+    typed::Deletion,
+    volume_tasks::{EPOCH, HOLD},
+};
 use k8s_openapi::api::core::v1::Namespace;
 use serde_json::{Value, from_value, json};
 
@@ -236,4 +241,40 @@ async fn counting_the_time_in_the_trash_needs_no_disk_space() {
     let before = allocation();
     node.sweep(1).await;
     assert_eq!((node.state(), allocation()), (Some(State::Trashed(STEP)), before));
+}
+
+#[tokio::test]
+async fn only_a_complete_copy_with_the_current_epoch_is_mounted() {
+    let node = Fixture::new().await;
+    node.annotate(json!({HOLD: "moving"})).await;
+    assert!(matches!(node.mount().await, Err(Error::OnHold { .. })));
+    node.annotate(json!({HOLD: null, EPOCH: "2"})).await;
+    assert!(matches!(node.mount().await, Err(Error::OtherEpoch { .. })));
+
+    let volume: PersistentVolume = node.client.get("", "v").await.unwrap();
+    let activate = || node.directory.activate(&volume, 2, String::new(), "n".into());
+    let forgotten = node.directory.begin_staging("v", 1).unwrap();
+    for pass in ["first", "second"] {
+        fs::write(node.directory.begin_staging("v", 2).unwrap().join(pass), "").unwrap();
+        assert!(matches!(activate(), Err(Error::NotStaged(_))));
+        node.directory.finish_staging("v", 2).unwrap();
+    }
+    assert_eq!((node.state(), forgotten.exists()), (Some(State::Live), false));
+    activate().and_then(|()| activate()).unwrap();
+    node.directory.retire("v", 2, false).unwrap();
+    node.mount().await.unwrap();
+    assert_eq!(fs::read_dir(node.path("volumes/v")).unwrap().count(), 2);
+    assert_eq!(node.state(), Some(State::Held));
+}
+
+#[tokio::test]
+async fn a_retired_copy_is_never_taken_back_and_expires_only_after_a_move() {
+    for (keep, state) in [(true, Some(State::Held)), (false, None)] {
+        let node = Fixture::new().await;
+        node.directory.retire("v", 1, keep).unwrap();
+        // The volume still has epoch 0, as in a cluster that was restored to a time before the move.
+        assert!(matches!(node.mount().await, Err(Error::DataMissing { .. })));
+        node.sweep(PERIOD + 1).await;
+        assert_eq!(node.state(), state);
+    }
 }

@@ -83,6 +83,8 @@ pub struct Memory {
     pub volumes_ready: bool,
     /// Volumes have to be set up again at this time (at once if it has passed).
     pub volumes_due: Option<Timestamp>,
+    /// Whether an event has reported that a volume is being moved or restored.
+    pub is_hold_reported: bool,
     /// The sandbox is not tried before.
     pub sandbox_due: Option<Timestamp>,
     /// Sandboxes that were stopped.

@@ -131,6 +131,7 @@ impl Node {
             shutting_down: watch::Sender::new(false),
             pulls: KeyedMutex::default(),
             pull_records: PullRecords::load(self.dir.path()),
+            probe_pauses: Default::default(),
             probes: Arc::new(Semaphore::new(limits::PROBES_AT_ONCE_MAX)),
             facts: Facts { cgroup_v2: true, ..Facts::default() },
             node: RwLock::new(status::Node { ips: vec!["192.0.2.1".into()], runtime: "fake".into() }),

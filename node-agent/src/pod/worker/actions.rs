@@ -180,6 +180,13 @@ impl Worker {
             }
             // Nobody waits for them any more.
             Err(_) if self.cancel.is_cancelled() => {}
+            // A back-off would add to the downtime of a move.
+            Err(failure) if failure.is_on_hold() => {
+                self.memory.volumes_due = Some(after(self.shared.clock.now(), limits::SETUP_RETRY_MIN));
+                if !std::mem::replace(&mut self.memory.is_hold_reported, true) {
+                    self.events().warning("FailedMount", chain(&failure));
+                }
+            }
             Err(failure) => {
                 self.events().warning("FailedMount", chain(&failure));
                 self.memory.volumes_due = Some(self.retry_at("volumes"));

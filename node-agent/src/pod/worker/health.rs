@@ -64,6 +64,8 @@ impl Worker {
                 runtime: Arc::clone(&self.shared.runtime),
                 container: Arc::new(spec.into_owned()),
                 container_id: container.id.clone(),
+                pod_uid: self.uid.clone(),
+                pauses: self.shared.probe_pauses.clone(),
                 pod_ip: self.pod_ips(observed).into_iter().next().unwrap_or_default(),
             },
             started_at: container.started_at.unwrap_or(container.created_at),

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `NAME/` | the data of a volume |
 //! | `.records/NAME` | the cluster and the claim that last mounted it, as JSON |
+//! | `.staging-*/`, `.staged-*/`, `.clone-NAME/` | temporary copies for restores and backups |
 //! | `.trash/NAME/` | the data of a deleted volume |
 //! | `.trash/.waited-NAME` | a sparse file whose length is the seconds it has spent in the trash; without this file it never expires |
 //! | `.trash/.erasing-NAME/` | partly erased data, which must not be recovered |
@@ -21,6 +22,7 @@ use api::known_bugs::{self, Bug};
 use client::{
     local_volumes::{CREATED_ON, PROVISIONER},
     refs,
+    volume_tasks::{self, EPOCH},
     volumes::{PROVISIONED_BY, annotation},
 };
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeSpec};
@@ -29,7 +31,7 @@ use tracing::{info, warn};
 
 use super::Error;
 use crate::{
-    sys::{quota::TRASH, tree},
+    sys::{quota::TRASH, snapshot, tree},
     volume::{entries, ignore_missing, make_dir, persistent},
 };
 
@@ -39,7 +41,7 @@ const ERASING: &str = ".erasing-";
 /// The local volumes of one node. All methods block, and may be called while the agent runs.
 #[derive(Clone, Debug)]
 pub struct Directory {
-    volumes: PathBuf,
+    pub(super) volumes: PathBuf,
     pods: PathBuf,
 }
 
@@ -70,11 +72,13 @@ pub enum State {
 /// The last mount of a volume.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Record {
-    cluster: String,
-    machine: String,
-    is_ephemeral: bool,
-    spec: PersistentVolumeSpec,
+pub(super) struct Record {
+    pub(super) cluster: String,
+    pub(super) machine: String,
+    pub(super) is_ephemeral: bool,
+    #[serde(default)]
+    pub(super) epoch: u64,
+    pub(super) spec: PersistentVolumeSpec,
 }
 
 impl Record {
@@ -86,10 +90,10 @@ impl Record {
 }
 
 /// The files of one volume.
-struct Paths {
-    live: PathBuf,
-    record: PathBuf,
-    trashed: PathBuf,
+pub(super) struct Paths {
+    pub(super) live: PathBuf,
+    pub(super) record: PathBuf,
+    pub(super) trashed: PathBuf,
     waited: PathBuf,
     erasing: PathBuf,
 }
@@ -134,6 +138,10 @@ impl Directory {
         if let Some(claim) = &mut record.spec.claim_ref {
             (claim.uid, claim.resource_version) = (None, None);
         }
+        // A superseded copy has another name than the volume that it came from.
+        if let Some(local) = &mut record.spec.local {
+            local.path = Path::new(&local.path).with_file_name(name).to_string_lossy().into_owned();
+        }
         record.spec.persistent_volume_reclaim_policy = Some("Retain".to_owned());
         // Without the claim's UID, no pending order matches the record.
         paths.write_record(&record)?;
@@ -141,6 +149,13 @@ impl Directory {
         volume.metadata.name = Some(name.to_owned());
         let annotations = [(PROVISIONED_BY, PROVISIONER.to_owned()), (CREATED_ON, record.machine)];
         volume.metadata.annotations = Some(annotations.map(|(key, value)| (key.to_owned(), value)).into());
+        if record.epoch > 0 {
+            volume
+                .metadata
+                .annotations
+                .get_or_insert_default()
+                .insert(EPOCH.to_owned(), record.epoch.to_string());
+        }
         Ok(volume)
     }
 
@@ -174,6 +189,10 @@ impl Directory {
         let previous = paths.read_record();
         // Files without a record were copied here by the operator. An empty directory proves nothing.
         let has_data = if previous.is_some() { exists(&paths.live)? } else { has_files(&paths.live)? };
+        let epoch = volume_tasks::epoch(volume);
+        if let Some(other) = previous.as_ref().filter(|record| has_data && record.epoch != epoch) {
+            return Err(Error::OtherEpoch { name: name.to_owned(), found: other.epoch, expected: epoch });
+        }
         if !has_data {
             if let Some(machine) = annotation(&volume.metadata, CREATED_ON) {
                 return Err(Error::DataMissing {
@@ -186,7 +205,8 @@ impl Directory {
             make_dir(&paths.live, 0o777).map_err(failed("create", &paths.live))?;
             durable_file::sync_directory(&self.volumes).map_err(failed("sync", &self.volumes))?;
         }
-        let record = Record { cluster, machine, is_ephemeral, spec: volume.spec.clone().unwrap_or_default() };
+        let record =
+            Record { cluster, machine, is_ephemeral, epoch, spec: volume.spec.clone().unwrap_or_default() };
         // Remounting must work on a full disk.
         if previous.as_ref() == Some(&record) { Ok(()) } else { paths.write_record(&record) }
     }
@@ -254,7 +274,7 @@ impl Directory {
     }
 
     /// Names come from the API and from the command line, and must not escape the directory.
-    fn paths(&self, name: &str) -> Result<Paths, Error> {
+    pub(super) fn paths(&self, name: &str) -> Result<Paths, Error> {
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '.');
         if name.is_empty() || name.starts_with('.') || !name.chars().all(is_allowed) {
             return Err(Error::NotFound(name.to_owned()));
@@ -270,7 +290,7 @@ impl Directory {
     }
 
     /// Excludes other threads and processes. Also creates the trash early, while the disk has space.
-    fn lock(&self) -> Result<File, Error> {
+    pub(super) fn lock(&self) -> Result<File, Error> {
         for path in [&self.volumes, &self.volumes.join(RECORDS), &self.volumes.join(TRASH)] {
             make_dir(path, 0o700).map_err(failed("create", path))?;
         }
@@ -280,7 +300,7 @@ impl Directory {
     }
 
     /// A force-deleted pod may keep running for a while.
-    fn is_used(&self, volume: &Path) -> io::Result<bool> {
+    pub(super) fn is_used(&self, volume: &Path) -> io::Result<bool> {
         let claims = format!("volumes/kubernetes.io~{}", persistent::PLUGIN);
         for pod in entries(&self.pods)? {
             if entries(&pod.join(&claims))?.iter().flat_map(fs::read_link).any(|to| to.starts_with(volume)) {
@@ -299,7 +319,7 @@ impl Entry {
 }
 
 impl Paths {
-    fn take_back(&self) -> Result<(), Error> {
+    pub(super) fn take_back(&self) -> Result<(), Error> {
         remove_file(&self.waited)?;
         // If the operator has put other files in its place, both copies are kept.
         if exists(&self.trashed)? && !has_files(&self.live)? {
@@ -313,15 +333,18 @@ impl Paths {
     fn condemn(&self) -> Result<(), Error> {
         rename(&self.trashed, &self.erasing)?;
         info!(path = %self.trashed.display(), "erasing a volume");
+        // An interrupted backup may have left its clone behind.
+        let clone = snapshot::clone_path(&self.live);
+        tree::remove(&clone).map_err(failed("erase", &clone))?;
         remove_file(&self.waited)?;
         if exists(&self.live)? { Ok(()) } else { remove_file(&self.record) }
     }
 
-    fn read_record(&self) -> Option<Record> {
+    pub(super) fn read_record(&self) -> Option<Record> {
         serde_json::from_slice(&fs::read(&self.record).ok()?).ok()
     }
 
-    fn write_record(&self, record: &Record) -> Result<(), Error> {
+    pub(super) fn write_record(&self, record: &Record) -> Result<(), Error> {
         let json = serde_json::to_vec(record).expect("all keys are strings");
         durable_file::write(&self.record, json).map_err(failed("write", &self.record))
     }
@@ -334,31 +357,31 @@ impl Paths {
     }
 
     /// Setting a length is atomic and needs no free block, so the trash of a full disk still expires.
-    fn write_waited(&self, waited: Duration) -> Result<(), Error> {
+    pub(super) fn write_waited(&self, waited: Duration) -> Result<(), Error> {
         let file = File::options().write(true).create(true).truncate(false).open(&self.waited);
         file.and_then(|file| file.set_len(waited.as_secs()).and_then(|()| file.sync_all()))
             .map_err(failed("write", &self.waited))
     }
 }
 
-fn exists(path: &Path) -> Result<bool, Error> {
+pub(super) fn exists(path: &Path) -> Result<bool, Error> {
     path.try_exists().map_err(failed("inspect", path))
 }
 
-fn has_files(path: &Path) -> Result<bool, Error> {
+pub(super) fn has_files(path: &Path) -> Result<bool, Error> {
     Ok(exists(path)? && fs::read_dir(path).map_err(failed("list", path))?.next().is_some())
 }
 
-fn rename(from: &Path, to: &Path) -> Result<(), Error> {
+pub(super) fn rename(from: &Path, to: &Path) -> Result<(), Error> {
     durable_file::rename(from, to).map_err(failed("move", from))
 }
 
-fn remove_file(path: &Path) -> Result<(), Error> {
+pub(super) fn remove_file(path: &Path) -> Result<(), Error> {
     // A read-only file system refuses even if there is no such file.
     if exists(path)? { fs::remove_file(path).map_err(failed("remove", path)) } else { Ok(()) }
 }
 
-fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Error + use<> {
+pub(super) fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Error + use<> {
     let path = path.to_owned();
     move |source| Error::File { action, path, source }
 }

@@ -1,4 +1,4 @@
-//! Local persistent volumes: directories of this node, of which there is no other copy.
+//! Local persistent volumes: directories of this node.
 //!
 //! ```text
 //!            first mount        PersistentVolume deleted        trash period, or `kontiki volume purge`
@@ -12,6 +12,7 @@
 //! A provisioned volume is named after the UID of its first claim, so its name is unique and survives an undelete. Its generation is the
 //! UID of the claim that last mounted it: an undeleted claim has a new UID, which an order from before the undelete cannot name.
 
+mod copies;
 mod directory;
 
 use std::{io, path::PathBuf};
@@ -19,7 +20,7 @@ use std::{io, path::PathBuf};
 use client::{
     Client,
     local_volumes::{self, CREATED_ON, MISSING},
-    refs,
+    refs, volume_tasks,
     volumes::annotation,
 };
 use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolume};
@@ -37,6 +38,14 @@ pub enum Error {
         CREATED_ON
     )]
     DataMissing { name: String, path: PathBuf, machine: String },
+    #[error("volume {name} cannot be mounted yet: {reason}")]
+    OnHold { name: String, reason: String },
+    #[error("this node's copy of volume {name} has epoch {found}, but the valid copy has epoch {expected}")]
+    OtherEpoch { name: String, found: u64, expected: u64 },
+    #[error("this node has no completely restored copy of volume {0}")]
+    NotStaged(String),
+    #[error("a pod still uses volume {0}")]
+    InUse(String),
     #[error("there is no volume {0:?} on this machine")]
     NotFound(String),
     #[error("volume {0} is not in the trash; delete its claim and its PersistentVolume first")]
@@ -61,6 +70,9 @@ pub(crate) async fn open(
     volume: &PersistentVolume,
     is_ephemeral: bool,
 ) -> Result<(), Error> {
+    if let Some(reason) = volume_tasks::hold(volume) {
+        return Err(Error::OnHold { name: refs::name(volume).to_owned(), reason: reason.to_owned() });
+    }
     let node: Box<Node> = Box::new(client.get("", node_name).await?);
     let system = node.status.as_ref().and_then(|status| status.node_info.as_ref());
     let machine =
@@ -71,7 +83,8 @@ pub(crate) async fn open(
     let opened =
         tokio::task::spawn_blocking(move || directory.open(&copy, cluster, machine, is_ephemeral)).await?;
 
-    let (name, is_missing) = (refs::name(volume), matches!(opened, Err(Error::DataMissing { .. })));
+    let (name, is_missing) =
+        (refs::name(volume), matches!(opened, Err(Error::DataMissing { .. } | Error::OtherEpoch { .. })));
     let is_reported = local_volumes::missing(&node).any(|missing| missing == name);
     let mut reported = Ok(());
     if is_missing != is_reported {

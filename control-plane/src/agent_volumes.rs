@@ -1,0 +1,73 @@
+//! Connects a node's restic to the repository endpoint of a server, with the node's identity.
+
+use std::sync::Arc;
+
+use api::protected::SERVER_ENDPOINTS;
+use async_trait::async_trait;
+use client::{Informer, Informers, grpc::ClientTls, volume_tasks::repository_path};
+use futures::{StreamExt as _, stream::FuturesUnordered};
+use http::Method;
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use node_agent::backup::{Access, Engine, Error, Restic, Servers};
+use operations::{
+    http::{Client, Error as HttpError},
+    join::upkeep,
+};
+
+use crate::agent::Options;
+
+pub(crate) fn engine(options: &Options, informers: &Informers) -> Arc<dyn Engine> {
+    let servers = Endpoints { options: options.clone(), slices: informers.get() };
+    Arc::new(Restic::new("restic".into(), options.data_dir.join("restic"), Arc::new(servers)))
+}
+
+struct Endpoints {
+    options: Options,
+    slices: Informer<EndpointSlice>,
+}
+
+#[async_trait]
+impl Servers for Endpoints {
+    /// Uses the server that responds first, so that a dead one causes no delay.
+    async fn access(&self, repository: &str) -> Result<Access, Error> {
+        let tls = self.options.tls().map_err(|error| Error::Repository(error.into()))?;
+        let listed = self.slices.protected(&SERVER_ENDPOINTS).map(|slice| upkeep::servers(&slice));
+        let mut addresses: Vec<String> = listed.iter().flatten().map(ToString::to_string).collect();
+        for url in &self.options.servers {
+            addresses.push(url.trim_start_matches("https://").trim_end_matches('/').to_owned());
+        }
+        addresses.sort();
+        addresses.dedup();
+        let mut attempts = FuturesUnordered::new();
+        for address in &addresses {
+            attempts.push(Box::pin(ask(&tls, address, repository)));
+        }
+        let mut failure = HttpError::NoServer;
+        while let Some(outcome) = attempts.next().await {
+            match outcome {
+                Ok(access) => return Ok(access),
+                // A server's response explains more than a failed connection to another.
+                Err(_) if matches!(failure, HttpError::Refused { .. }) => {}
+                Err(error) => failure = error,
+            }
+        }
+        Err(Error::Repository(failure.into()))
+    }
+}
+
+async fn ask(tls: &ClientTls, address: &str, repository: &str) -> Result<Access, HttpError> {
+    let (client, path) = (Client::new(tls)?, repository_path(repository));
+    let password = client.ask_bytes(Method::GET, address, &format!("{path}password")).await?;
+    let exists = match client.ask_bytes(Method::GET, address, &format!("{path}config")).await {
+        Ok(_) => true,
+        Err(HttpError::Refused { code: 404, .. }) => false,
+        Err(error) => return Err(error),
+    };
+    Ok(Access {
+        url: format!("rest:https://{address}{path}"),
+        password: password.to_vec(),
+        ca: tls.ca.to_vec(),
+        identity: [&tls.cert[..], &tls.key[..]].join(&b'\n'),
+        exists,
+    })
+}

@@ -1,0 +1,293 @@
+//! The node's part of backups, restores and moves of local volumes: it runs the [`VolumeTask`]s that name this node.
+//!
+//! [`Directory`] decides which copy of a volume is live, and an [`Engine`] transfers the data. Every task can be interrupted and run again.
+
+mod consistency;
+mod error;
+mod quiesce;
+mod restic;
+#[cfg(test)]
+mod tests;
+
+use std::{collections::BTreeMap, convert::Infallible, path::PathBuf, sync::Arc};
+
+use async_trait::async_trait;
+use client::{
+    Informer,
+    error::chain,
+    refs,
+    volume_tasks::{Action, Mode, Phase, Spec, Status, VolumeTask},
+    volumes,
+};
+use futures::{StreamExt as _, stream::FuturesUnordered};
+use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use tokio::{
+    sync::Semaphore,
+    time::{sleep, timeout},
+};
+use tokio_util::sync::CancellationToken;
+use tracing::{debug, warn};
+
+use self::quiesce::{Writer, Writers};
+pub use self::{
+    error::Error,
+    restic::{Access, Restic, Servers, Version},
+};
+use crate::{
+    keyed_mutex::KeyedMutex,
+    limits,
+    shared::Shared,
+    spec,
+    volume::local::{self, Directory},
+};
+
+/// Copies data between a directory and a repository. Simulations replace [`Restic`] with their own.
+#[async_trait]
+pub trait Engine: Send + Sync + 'static {
+    /// Creates a snapshot of the directory and returns its ID. The future is dropped to cancel it.
+    async fn back_up(&self, transfer: &Transfer, mode: Mode) -> Result<String, Error>;
+    /// Makes the directory equal to a snapshot, durably. It may contain the result of an earlier or interrupted call.
+    async fn restore(&self, transfer: &Transfer, snapshot: &str) -> Result<(), Error>;
+}
+
+/// The subject of a call to an [`Engine`].
+#[derive(Default)]
+pub struct Transfer {
+    /// The name of the repository.
+    pub repository: String,
+    /// The directory, which exists.
+    pub path: PathBuf,
+    epoch: u64,
+    writers: Writers,
+    status: Arc<Mutex<Status>>,
+}
+
+impl Transfer {
+    /// Reports progress.
+    pub fn report(&self, bytes_done: u64, bytes_total: u64) {
+        let mut status = self.status.lock();
+        (status.bytes_done, status.bytes_total) = (bytes_done, bytes_total);
+    }
+}
+
+/// Runs tasks until shutdown.
+pub(crate) async fn run(
+    shared: Arc<Shared>,
+    engine: Arc<dyn Engine>,
+    pods: Informer<Pod>,
+    tasks: Informer<VolumeTask>,
+    shutdown: CancellationToken,
+) {
+    let runner = Runner {
+        directory: Directory::new(&shared.options.root_dir),
+        shared,
+        engine,
+        pods,
+        locks: KeyedMutex::default(),
+        backups: Semaphore::new(limits::VOLUME_TRANSFERS_MAX),
+        moves: Semaphore::new(limits::VOLUME_TRANSFERS_MAX),
+    };
+    let (mut changes, mut running) = (tasks.changes(), FuturesUnordered::new());
+    // By UID. Removing an entry cancels its task.
+    let mut started = BTreeMap::new();
+    loop {
+        tokio::select! {
+            biased;
+            () = shutdown.cancelled() => break,
+            Some(()) = running.next() => continue,
+            _ = changes.next_batch() => {}
+        }
+        let mut previous = std::mem::take(&mut started);
+        for task in tasks.list().into_iter().filter(|task| !task.is_finished()) {
+            let uid = refs::uid(&*task).to_owned();
+            let guard = previous.remove(&uid).unwrap_or_else(|| {
+                let cancel = shutdown.child_token();
+                running.push(Box::pin(runner.run(task, cancel.clone())));
+                cancel.drop_guard()
+            });
+            started.insert(uid, guard);
+        }
+    }
+    while running.next().await.is_some() {}
+}
+
+struct Runner {
+    shared: Arc<Shared>,
+    engine: Arc<dyn Engine>,
+    directory: Directory,
+    pods: Informer<Pod>,
+    /// By pod UID, so that the backups of a pod's volumes do not interleave their hooks or thaw each other.
+    locks: KeyedMutex<String>,
+    backups: Semaphore,
+    /// Separate from `backups`, so that moves and restores do not wait for the schedule.
+    moves: Semaphore,
+}
+
+impl Runner {
+    async fn run(&self, task: Arc<VolumeTask>, cancel: CancellationToken) {
+        if cancel.run_until_cancelled(Box::pin(self.accept(&task))).await != Some(true) {
+            return;
+        }
+        let status = Arc::new(Mutex::new(Status::default()));
+        let mut transfer =
+            Transfer { epoch: task.spec.epoch, status: Arc::clone(&status), ..Transfer::default() };
+        let outcome = tokio::select! {
+            biased;
+            () = cancel.cancelled() => None,
+            outcome = Box::pin(self.execute(&task.spec, &mut transfer)) => Some(outcome),
+            never = Box::pin(self.report_progress(&task, &status)) => match never {},
+        };
+        // Post-backup hooks also run after a failure or cancellation.
+        if let Err(error) = transfer.writers.run_post_hooks().await {
+            warn!(volume = task.spec.volume, error = chain(&error), "a post-backup hook failed");
+        }
+        drop(transfer);
+        let progress = status.lock().clone();
+        let result = match outcome {
+            None => return,
+            Some(Ok(snapshot)) => Status { phase: Phase::Succeeded, snapshot, ..progress },
+            Some(Err(error)) => Status { phase: Phase::Failed, message: chain(&error), ..progress },
+        };
+        let report = async {
+            while !self.report(&task, json!(result)).await {
+                sleep(limits::VOLUME_PROGRESS).await;
+            }
+        };
+        cancel.run_until_cancelled(Box::pin(report)).await;
+    }
+
+    /// Marks a task as running, unless it is obsolete: a stale cache must not repeat the first pass of a move after the second.
+    async fn accept(&self, task: &VolumeTask) -> bool {
+        loop {
+            if let Ok(found) = self.shared.client.find::<VolumeTask>("", refs::name(task)).await {
+                let found =
+                    found.filter(|found| found.metadata.uid == task.metadata.uid && !found.is_finished());
+                let Some(found) = found else { return false };
+                let seen = json!({"resourceVersion": found.metadata.resource_version});
+                let patch = json!({"metadata": seen, "status": {"phase": Phase::Running}});
+                if self.shared.client.send_merge(task, "status", &patch).await.is_ok() {
+                    return true;
+                }
+            }
+            sleep(limits::VOLUME_PROGRESS).await;
+        }
+    }
+
+    /// Omits the phase, because a report may arrive after the result.
+    async fn report_progress(&self, task: &VolumeTask, status: &Mutex<Status>) -> Infallible {
+        let mut reported = Status::default();
+        loop {
+            sleep(limits::VOLUME_PROGRESS).await;
+            let current = status.lock().clone();
+            let bytes = json!({"bytesDone": current.bytes_done, "bytesTotal": current.bytes_total});
+            if current != reported && self.report(task, bytes).await {
+                reported = current;
+            }
+        }
+    }
+
+    async fn report(&self, task: &VolumeTask, status: Value) -> bool {
+        let patch = json!({"metadata": {"uid": refs::uid(task)}, "status": status});
+        let sent = self.shared.client.send_merge(task, "status", &patch).await;
+        sent.inspect_err(|error| debug!(error = chain(error), "cannot update a volume task")).is_ok()
+    }
+
+    /// Returns the ID of the snapshot that was created, or an empty string.
+    async fn execute(&self, task: &Spec, transfer: &mut Transfer) -> Result<String, Error> {
+        match &task.action {
+            Action::Backup { mode } => return self.back_up(task, *mode, transfer).await,
+            Action::Restore { repository, snapshot } => {
+                let _permit = self.moves.acquire().await;
+                transfer.repository.clone_from(repository);
+                transfer.path = self.on_disk(task, Directory::begin_staging).await?;
+                // Only an empty directory can get a quota project. The first mount sets its limit.
+                self.shared.kernel.limit(&transfer.path, 0).map_err(Error::io("assign a quota project"))?;
+                self.engine.restore(transfer, snapshot).await?;
+                self.on_disk(task, Directory::finish_staging).await?;
+            }
+            Action::Activate => {
+                let client = &self.shared.client;
+                let volume = Arc::new(client.get::<PersistentVolume>("", &task.volume).await?);
+                let (cluster, node) = (local::cluster_id(client).await?, task.node_name.clone());
+                let activate = move |directory: &Directory, _: &str, epoch| {
+                    directory.activate(&volume, epoch, cluster, node)
+                };
+                self.when_unused(task, activate).await?;
+            }
+            &Action::Retire { keep } => {
+                self.when_unused(task, move |directory, name, epoch| directory.retire(name, epoch, keep))
+                    .await?;
+            }
+            Action::Abandon => self.on_disk(task, Directory::abandon).await?,
+        }
+        Ok(String::new())
+    }
+
+    async fn back_up(&self, task: &Spec, mode: Mode, transfer: &mut Transfer) -> Result<String, Error> {
+        transfer.repository.clone_from(&task.volume);
+        let _permit = match mode {
+            Mode::Live => self.moves.acquire().await.ok(),
+            Mode::Consistent => {
+                let permit = self.backups.acquire().await.ok();
+                transfer.writers = Box::pin(self.writers(&task.volume)).await?;
+                permit
+            }
+            // The application is down, so this pass does not queue.
+            Mode::Final => {
+                self.when_unused(task, |directory, name, _| directory.check_unused(name)).await?;
+                None
+            }
+        };
+        transfer.path = self.on_disk(task, Directory::live_copy).await?;
+        self.engine.back_up(transfer, mode).await
+    }
+
+    /// The pods of this node that use a volume.
+    async fn writers(&self, volume: &str) -> Result<Writers, Error> {
+        self.pods.wait_synced().await;
+        let volume: PersistentVolume = self.shared.client.get("", volume).await?;
+        let claim = volume.spec.and_then(|spec| spec.claim_ref).unwrap_or_default();
+        let mut pods = self.pods.in_namespace(claim.namespace.as_deref().unwrap_or_default());
+        pods.retain(|pod| {
+            let mut claims =
+                spec::of(pod).volumes.iter().flatten().filter_map(|one| volumes::claim_of(pod, one));
+            !spec::is_terminal(pod) && claims.any(|name| claim.name.as_ref() == Some(&name))
+        });
+        let mut writers = Vec::new();
+        // Sorted by name, so two backups cannot deadlock.
+        for pod in pods {
+            let lock = self.locks.lock(spec::uid(&pod).to_owned()).await;
+            writers.push(Writer::new(Arc::clone(&self.shared), pod, lock)?);
+        }
+        Ok(Writers(writers))
+    }
+
+    /// Repeats `work` while a pod still uses the volume.
+    async fn when_unused(
+        &self,
+        task: &Spec,
+        work: impl FnOnce(&Directory, &str, u64) -> Result<(), local::Error> + Clone + Send + Sync + 'static,
+    ) -> Result<(), Error> {
+        let attempts = async {
+            loop {
+                match self.on_disk(task, work.clone()).await {
+                    Err(local::Error::InUse(_)) => sleep(limits::VOLUME_RELEASE_POLL).await,
+                    outcome => return outcome,
+                }
+            }
+        };
+        let outcome = timeout(limits::VOLUME_RELEASE_TIMEOUT, attempts).await;
+        Ok(outcome.map_err(|_| local::Error::InUse(task.volume.clone()))??)
+    }
+
+    async fn on_disk<T: Send + 'static>(
+        &self,
+        task: &Spec,
+        work: impl FnOnce(&Directory, &str, u64) -> Result<T, local::Error> + Send + 'static,
+    ) -> Result<T, local::Error> {
+        let (directory, name, epoch) = (self.directory.clone(), task.volume.clone(), task.epoch);
+        tokio::task::spawn_blocking(move || work(&directory, &name, epoch)).await?
+    }
+}

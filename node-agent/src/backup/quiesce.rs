@@ -1,0 +1,145 @@
+//! Stops the pods of a volume from writing: their backup hooks, and the freeze between them.
+
+use std::{
+    path::Path,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use client::volumes::annotation;
+use futures::future::BoxFuture;
+use k8s_openapi::api::core::v1::Pod;
+use tokio::{sync::OwnedSemaphorePermit, time::timeout};
+use tracing::info;
+
+use super::Error;
+use crate::{
+    cri::{self, labels, v1},
+    limits, resources,
+    shared::Shared,
+    spec,
+    sys::{cgroup, freezer::Freeze},
+};
+
+/// Annotation of a pod with the longest time for which a backup may freeze it. With `0s`, it is not frozen.
+pub(super) const FREEZE_TIMEOUT: &str = "volumes.kontiki.io/freeze-timeout";
+/// Annotation of a pod with a command that runs before the freeze, as a JSON array.
+const PRE_HOOK: &str = "volumes.kontiki.io/pre-backup";
+/// The same for a command that runs afterwards.
+const POST_HOOK: &str = "volumes.kontiki.io/post-backup";
+/// Annotation of a pod with the container for both commands. The default is the first.
+const HOOK_CONTAINER: &str = "volumes.kontiki.io/hook-container";
+
+/// The pods that use a volume.
+#[derive(Default)]
+pub(super) struct Writers(pub(super) Vec<Writer>);
+
+pub(super) struct Writer {
+    shared: Arc<Shared>,
+    pod: Arc<Pod>,
+    freeze_timeout: Duration,
+    container: String,
+    pre_hook: Vec<String>,
+    post_hook: Vec<String>,
+    needs_post_hook: AtomicBool,
+    _lock: OwnedSemaphorePermit,
+}
+
+impl Writers {
+    /// Whether a pod has opted out of the freeze, so that writes during the backup are expected.
+    pub(super) fn may_write(&self) -> bool {
+        self.0.iter().any(|writer| writer.freeze_timeout.is_zero())
+    }
+
+    /// Runs `work` between the hooks, with the pods frozen. Dropping the future thaws them, but leaves the post-backup hooks to the caller.
+    pub(super) async fn quiesce<T>(&self, work: BoxFuture<'_, Result<T, Error>>) -> Result<T, Error> {
+        for writer in &self.0 {
+            writer.needs_post_hook.store(true, Ordering::Relaxed);
+            writer.run_hook(PRE_HOOK, &writer.pre_hook).await?;
+        }
+        let outcome = self.freeze(work).await;
+        self.run_post_hooks().await?;
+        outcome
+    }
+
+    /// Runs the post-backup hooks that are due.
+    pub(super) async fn run_post_hooks(&self) -> Result<(), Error> {
+        let mut outcome = Ok(());
+        for writer in &self.0 {
+            if writer.needs_post_hook.load(Ordering::Relaxed) {
+                outcome = outcome.and(writer.run_hook(POST_HOOK, &writer.post_hook).await);
+                writer.needs_post_hook.store(false, Ordering::Relaxed);
+            }
+        }
+        outcome
+    }
+
+    async fn freeze<T>(&self, work: BoxFuture<'_, Result<T, Error>>) -> Result<T, Error> {
+        let writers: Vec<&Writer> = self.0.iter().filter(|writer| !writer.freeze_timeout.is_zero()).collect();
+        let limit = writers.iter().map(|writer| writer.freeze_timeout).min();
+        let Some(limit) = limit else { return work.await };
+        let (mut groups, mut pauses) = (Vec::new(), Vec::new());
+        for Writer { shared, pod, .. } in writers {
+            groups.push(resources::cgroup_parent(&shared.options.cgroup_root, pod));
+            pauses.push(shared.probe_pauses.pause(spec::uid(pod)));
+        }
+        let began = tokio::time::Instant::now();
+        let frozen = async {
+            let freeze = Freeze::begin(Path::new(cgroup::MOUNT), &groups, limit).await;
+            let _freeze = freeze.map_err(Error::io("freeze the pods"))?;
+            work.await
+        };
+        let outcome = timeout(limit, frozen).await;
+        info!(cgroups = ?groups, frozen_for = ?began.elapsed(), "thawed pods after a volume backup");
+        outcome.map_err(|_| Error::FreezeTimeout { limit })?
+    }
+}
+
+impl Writer {
+    pub(super) fn new(shared: Arc<Shared>, pod: Arc<Pod>, lock: OwnedSemaphorePermit) -> Result<Self, Error> {
+        let invalid = |key, expected| Error::Annotation { pod: spec::full_name(&pod), key, expected };
+        let hook = |key: &'static str| {
+            serde_json::from_str::<Vec<String>>(annotation(&pod.metadata, key).unwrap_or("[]"))
+                .map_err(|_| invalid(key, "a JSON array of strings"))
+        };
+        let (pre_hook, post_hook) = (hook(PRE_HOOK)?, hook(POST_HOOK)?);
+        let freeze_timeout = annotation(&pod.metadata, FREEZE_TIMEOUT)
+            .map_or(Some(limits::FREEZE_TIMEOUT), |text| go_duration::parse(text).ok())
+            .filter(|limit| *limit <= limits::FREEZE_TIMEOUT_MAX)
+            .ok_or_else(|| invalid(FREEZE_TIMEOUT, "a duration of at most 10m"))?;
+        let container = match annotation(&pod.metadata, HOOK_CONTAINER) {
+            Some(name) => spec::container(&pod, name).map(|_| name.to_owned()),
+            None => spec::regular(&pod).first().map(|container| container.name.clone()),
+        };
+        let container = container.ok_or_else(|| invalid(HOOK_CONTAINER, "the name of a container"))?;
+        let needs_post_hook = AtomicBool::new(false);
+        Ok(Self { shared, pod, freeze_timeout, container, pre_hook, post_hook, needs_post_hook, _lock: lock })
+    }
+
+    /// Does nothing if the container is not running.
+    async fn run_hook(&self, key: &'static str, command: &[String]) -> Result<(), Error> {
+        if command.is_empty() {
+            return Ok(());
+        }
+        let selector = cri::Selector::from([
+            (labels::POD_UID.to_owned(), spec::uid(&self.pod).to_owned()),
+            (labels::CONTAINER_NAME.to_owned(), self.container.clone()),
+        ]);
+        let mut containers = self.shared.runtime.list_containers(selector).await?;
+        containers.retain(|container| container.state() == v1::ContainerState::ContainerRunning);
+        let Some(container) = containers.first() else { return Ok(()) };
+        let done = self
+            .shared
+            .runtime
+            .exec_sync(&container.id, command.to_vec(), limits::BACKUP_HOOK_TIMEOUT_S)
+            .await?;
+        if done.exit_code == 0 {
+            return Ok(());
+        }
+        let output = cri::exec_output(&done).chars().take(limits::BACKUP_OUTPUT_CHARS_MAX).collect();
+        Err(Error::Hook { pod: spec::full_name(&self.pod), key, code: done.exit_code, output })
+    }
+}

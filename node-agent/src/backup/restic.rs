@@ -1,0 +1,345 @@
+//! Runs restic, [confined](crate::sys::confine) to one directory. A snapshot contains the volume as `/data`.
+
+use std::{
+    fs::{self, File},
+    io::{self, Write as _},
+    os::fd::AsRawFd as _,
+    path::{Path, PathBuf},
+    process::Stdio,
+    sync::Arc,
+};
+
+use async_trait::async_trait;
+use client::volume_tasks::Mode;
+use futures::StreamExt as _;
+use jiff::Timestamp;
+use rustix::fs::{MemfdFlags, memfd_create};
+use serde::Deserialize;
+use tokio::{process::Command, time::Instant};
+use tokio_util::codec::{AnyDelimiterCodec, FramedRead};
+
+use super::{Engine, Error, Transfer, consistency};
+use crate::{
+    limits,
+    sys::{
+        confine::{self, DATA},
+        snapshot,
+    },
+};
+
+/// The exit code of a backup that could not read some files.
+const INCOMPLETE: i32 = 3;
+
+/// The servers through which a node reaches repositories.
+#[async_trait]
+pub trait Servers: Send + Sync + 'static {
+    /// Finds a server that grants access to a repository.
+    async fn access(&self, repository: &str) -> Result<Access, Error>;
+}
+
+/// The location and credentials of a repository.
+#[derive(Default)]
+pub struct Access {
+    /// The location, in restic's syntax.
+    pub url: String,
+    /// The repository's password.
+    pub password: Vec<u8>,
+    /// The trusted CAs as PEM, or empty.
+    pub ca: Vec<u8>,
+    /// The client certificate and its key as PEM, or empty.
+    pub identity: Vec<u8>,
+    /// Whether the repository has been initialized.
+    pub exists: bool,
+}
+
+/// The major and minor version of restic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Version(pub u32, pub u32);
+
+impl Version {
+    /// The first version that restores incrementally. With an older one, the last pass of a move downloads the whole volume.
+    pub const INCREMENTAL: Self = Self(0, 17);
+    const SPARSE: Self = Self(0, 15);
+    const MIN: Self = Self(0, 14);
+
+    /// Runs `restic version`, and blocks. Returns `None` if the binary is missing or too old.
+    pub fn of(binary: &Path) -> Option<Self> {
+        let output = std::process::Command::new(binary).arg("version").output().ok()?;
+        let text = String::from_utf8(output.stdout).ok()?;
+        let mut numbers = text.strip_prefix("restic ")?.split('.').map(str::parse::<u32>);
+        Some(Self(numbers.next()?.ok()?, numbers.next()?.ok()?)).filter(|version| *version >= Self::MIN)
+    }
+}
+
+/// The [`Engine`] of real nodes.
+pub struct Restic {
+    binary: PathBuf,
+    dir: PathBuf,
+    servers: Arc<dyn Servers>,
+}
+
+impl Restic {
+    /// Runs `binary`, which may be a name in `PATH`, and keeps its cache below `dir`.
+    pub fn new(binary: PathBuf, dir: PathBuf, servers: Arc<dyn Servers>) -> Self {
+        Self { binary, dir, servers }
+    }
+
+    async fn open<'a>(&'a self, transfer: &'a Transfer) -> Result<Session<'a>, Error> {
+        let version = on_files("run restic", &self.binary, |binary| Ok(Version::of(binary))).await?;
+        let version = version.ok_or(Error::NoRestic)?;
+        let Access { url, password, ca, identity, exists } =
+            self.servers.access(&transfer.repository).await?;
+        let mut credentials = Vec::new();
+        for (flag, contents) in
+            [("--password-file", password), ("--cacert", ca), ("--tls-client-cert", identity)]
+        {
+            if !contents.is_empty() {
+                credentials
+                    .push((flag, in_memory(&contents).map_err(Error::io("pass credentials to restic"))?));
+            }
+        }
+        Ok(Session { restic: self, transfer, version, url, exists, credentials })
+    }
+}
+
+#[async_trait]
+impl Engine for Restic {
+    async fn back_up(&self, transfer: &Transfer, mode: Mode) -> Result<String, Error> {
+        let session = self.open(transfer).await?;
+        if !session.exists {
+            session.run("restic init", session.command("init", &transfer.path)?, 0).await?;
+        }
+        let id = Box::pin(consistency::back_up(&session, mode)).await?;
+        if is_snapshot_id(&id) {
+            return Ok(id);
+        }
+        let found = session.snapshots(&id).await?.pop();
+        found.map(|snapshot| snapshot.id).ok_or(Error::InvalidSnapshot(id))
+    }
+
+    async fn restore(&self, transfer: &Transfer, id: &str) -> Result<(), Error> {
+        if !is_snapshot_id(id) {
+            return Err(Error::InvalidSnapshot(id.to_owned()));
+        }
+        let (session, path) = (self.open(transfer).await?, &transfer.path);
+        let mut is_done = false;
+        if session.version >= Version::INCREMENTAL
+            && fs::read_dir(path).is_ok_and(|mut all| all.next().is_some())
+        {
+            // restic does not separate files that are no longer hard links, and fails if a directory has become a symbolic link.
+            on_files("remove hard links", path, snapshot::remove_hard_links).await?;
+            is_done = session.restore(id).await.is_ok();
+        }
+        if !is_done {
+            on_files("empty the staging directory", path, snapshot::clear).await?;
+            session.restore(id).await?;
+        }
+        if session.version < Version::SPARSE {
+            on_files("make files sparse", path, snapshot::punch_holes).await?;
+        }
+        on_files("sync the restored data", path, snapshot::sync).await
+    }
+}
+
+/// An entry of `restic snapshots`.
+#[derive(Deserialize)]
+pub(super) struct Snapshot {
+    pub(super) id: String,
+    pub(super) time: Timestamp,
+    #[serde(default)]
+    pub(super) tags: Vec<String>,
+}
+
+/// The source of one `restic backup`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Pass {
+    /// A volume that is being written to.
+    WarmUp,
+    /// A volume that is frozen or unused.
+    Exact,
+    /// A reflink copy.
+    Clone,
+}
+
+impl Pass {
+    pub(super) fn clone_tag(epoch: u64) -> String {
+        format!("clone-{epoch}")
+    }
+}
+
+/// The fields of restic's status, summary and error lines.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Message {
+    #[serde(alias = "bytes_restored")]
+    bytes_done: u64,
+    bytes_skipped: u64,
+    #[serde(alias = "total_bytes_processed")]
+    total_bytes: u64,
+    snapshot_id: Option<String>,
+    message: Option<String>,
+}
+
+/// The commands of one transfer.
+pub(super) struct Session<'a> {
+    restic: &'a Restic,
+    pub(super) transfer: &'a Transfer,
+    version: Version,
+    url: String,
+    exists: bool,
+    credentials: Vec<(&'static str, File)>,
+}
+
+impl Session<'_> {
+    pub(super) async fn latest(&self) -> Result<Option<Snapshot>, Error> {
+        let found = if self.exists { self.snapshots("--latest=1").await? } else { Vec::new() };
+        Ok(found.into_iter().max_by_key(|snapshot| snapshot.time))
+    }
+
+    pub(super) async fn back_up(
+        &self,
+        path: &Path,
+        pass: Pass,
+        parent: Option<&Snapshot>,
+        time: Timestamp,
+    ) -> Result<String, Error> {
+        let mut command = self.command("backup", path)?;
+        command.args([DATA, "--host=kontiki"]).arg(format!("--time={}", time.strftime("%Y-%m-%d %H:%M:%S")));
+        command.arg(parent.map_or("--force".to_owned(), |parent| format!("--parent={}", parent.id)));
+        match pass {
+            Pass::WarmUp => command.arg("--tag=warm-up"),
+            Pass::Exact => command.arg("--tag=consistent"),
+            Pass::Clone => command
+                .args(["--ignore-inode", "--tag=consistent", "--tag"])
+                .arg(Pass::clone_tag(self.transfer.epoch)),
+        };
+        let tolerated = if pass == Pass::WarmUp { INCOMPLETE } else { 0 };
+        let output = self.run("restic backup", command, tolerated).await?;
+        let summary: Message = serde_json::from_str(&output).unwrap_or_default();
+        self.transfer.report(summary.total_bytes, summary.total_bytes);
+        summary.snapshot_id.ok_or(Error::Command { command: "restic backup", output })
+    }
+
+    /// Copies the volume to a sibling directory with reflinks, which older kernels allow only within one mount.
+    pub(super) async fn clone_volume(&self, clone: &Path) -> Result<(), Error> {
+        let mut command = self.confined(Path::new("cp"), clone.parent().unwrap_or(clone), true)?;
+        command.args(["--archive", "--preserve=xattr", "--reflink=always", "--no-target-directory"]);
+        for path in [self.transfer.path.as_path(), clone] {
+            command.arg(Path::new(DATA).join(path.file_name().unwrap_or_default()));
+        }
+        self.run("cp", command, 0).await.map(drop)
+    }
+
+    async fn snapshots(&self, filter: &str) -> Result<Vec<Snapshot>, Error> {
+        let mut command = self.command("snapshots", &self.transfer.path)?;
+        command.args(["--no-lock", filter]);
+        let output = self.run("restic snapshots", command, 0).await?;
+        serde_json::from_str(&output).map_err(|_| Error::Command { command: "restic snapshots", output })
+    }
+
+    async fn restore(&self, id: &str) -> Result<(), Error> {
+        let mut command = self.command("restore", &self.transfer.path)?;
+        command.args([id, "--no-lock", "--target=."]);
+        if self.version >= Version::SPARSE {
+            command.arg("--sparse");
+        }
+        if self.version >= Version::INCREMENTAL {
+            // Compares contents, because timestamps can miss a write.
+            command.args(["--overwrite=always", "--delete"]);
+        }
+        self.run("restic restore", command, 0).await.map(drop)
+    }
+
+    fn command(&self, verb: &str, path: &Path) -> Result<Command, Error> {
+        let mut command = self.confined(&self.restic.binary, path, verb == "restore")?;
+        command.env("TZ", "UTC").env("RESTIC_PROGRESS_FPS", "1").env("RESTIC_REPOSITORY", &self.url);
+        command.env("RESTIC_CACHE_DIR", self.restic.dir.join("cache"));
+        // Servers limit the size and the number of uploads.
+        command.args([verb, "--json", "--cleanup-cache", "--pack-size=8", "--option=rest.connections=4"]);
+        for (flag, file) in &self.credentials {
+            command.arg(format!("{flag}=/proc/{}/fd/{}", std::process::id(), file.as_raw_fd()));
+        }
+        Ok(command)
+    }
+
+    fn confined(&self, binary: &Path, path: &Path, is_writable: bool) -> Result<Command, Error> {
+        confine::command(binary, &self.restic.dir.join("mount"), path, is_writable)
+            .map_err(Error::io("create restic's directory"))
+    }
+
+    /// Runs a command, reports its progress, and returns its result line. `tolerated` is an exit code that also means success.
+    async fn run(&self, name: &'static str, mut command: Command, tolerated: i32) -> Result<String, Error> {
+        let child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
+        let mut child =
+            child.map_err(Error::io("start a confined process, which needs Linux 5.10 or later"))?;
+        let codec =
+            AnyDelimiterCodec::new_with_max_length(b"\n".to_vec(), Vec::new(), limits::BACKUP_LINE_BYTES_MAX);
+        let stdout = FramedRead::new(child.stdout.take().expect("it is piped"), codec.clone());
+        let stderr = FramedRead::new(child.stderr.take().expect("it is piped"), codec);
+        let mut lines = futures::stream::select(stdout, stderr);
+        let (mut result, mut errors) = (String::new(), Vec::<String>::new());
+        let (mut bytes_done, mut failing_since) = (0, None::<Instant>);
+        let is_success = loop {
+            let Some(line) = lines.next().await else {
+                let status = child.wait().await.map_err(Error::io("wait for restic"))?;
+                errors.push(status.to_string());
+                break status.success() || status.code() == Some(tolerated);
+            };
+            let line = line.map_err(io::Error::other).map_err(Error::io("read the output of restic"))?;
+            let line = String::from_utf8_lossy(&line).into_owned();
+            let message: Message = serde_json::from_str(&line).unwrap_or_default();
+            if message.snapshot_id.is_some() || line.starts_with('[') {
+                result = line;
+            } else if line.starts_with(r#"{"message_type":"s"#) {
+                let done = message.bytes_done.saturating_add(message.bytes_skipped);
+                if done != bytes_done {
+                    (bytes_done, failing_since) = (done, None);
+                }
+                self.transfer.report(done, message.total_bytes.max(done));
+            } else if !line.starts_with("restoring <") {
+                // Newer versions retry for 15 minutes, and only with the same server.
+                let is_stuck = self.version >= Version::INCREMENTAL
+                    && line.contains(", retrying after ")
+                    && failing_since.get_or_insert_with(Instant::now).elapsed()
+                        > limits::BACKUP_RETRY_TIMEOUT;
+                // The first line usually has the cause, and the last one the conclusion.
+                errors.truncate(1);
+                errors.push(
+                    message
+                        .message
+                        .unwrap_or(line)
+                        .trim()
+                        .chars()
+                        .take(limits::BACKUP_OUTPUT_CHARS_MAX)
+                        .collect(),
+                );
+                if is_stuck {
+                    break false;
+                }
+            }
+        };
+        if is_success { Ok(result) } else { Err(Error::Command { command: name, output: errors.join("; ") }) }
+    }
+}
+
+/// Runs blocking file operations.
+pub(super) async fn on_files<T: Send + 'static>(
+    action: &'static str,
+    path: &Path,
+    work: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
+) -> Result<T, Error> {
+    let path = path.to_owned();
+    let outcome = tokio::task::spawn_blocking(move || work(&path)).await;
+    outcome.unwrap_or_else(|panic| Err(panic.into())).map_err(Error::io(action))
+}
+
+fn is_snapshot_id(text: &str) -> bool {
+    text.len() == 64 && text.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+/// A file that never reaches the disk.
+fn in_memory(contents: &[u8]) -> io::Result<File> {
+    let mut file = File::from(memfd_create("restic", MemfdFlags::CLOEXEC)?);
+    file.write_all(contents)?;
+    Ok(file)
+}

@@ -1,0 +1,158 @@
+//! Backups and restores with real restic binaries and a repository in a directory.
+
+use std::{collections::BTreeSet, env, path::Path, process::Command};
+
+use super::*;
+use crate::sys::{confine, snapshot};
+
+/// Prints everything about a tree that must survive.
+const DESCRIBE: &str = r#"find . -printf '%p %y %m %U:%G %n %l %T@\n' | sort; find . -type f -exec cksum {} + | sort
+    python3 -c 'import os; print([os.getxattr(path, "user.a") for path in (".", "file")])'"#;
+const FILL: &str = r#"mkdir dir; echo 1 >dir/inner; echo 1 >file; echo 1 >old; ln file hard; ln -s /etc link; mkfifo fifo
+    truncate -s 4M sparse; chown -h 7:8 . file link; chmod 2750 .; chmod 4755 file; touch -d 2001-01-01 old
+    python3 -c 'import os; [os.setxattr(path, "user.a", b"1") for path in (".", "file")]'"#;
+/// Changes that neither sizes nor modification times reveal, and a deletion.
+const EDIT: &str = "echo 2 >old; touch -d 2001-01-01 old; rm hard fifo; cp -p file hard";
+
+struct Repository(PathBuf);
+
+#[async_trait]
+impl Servers for Repository {
+    async fn access(&self, _: &str) -> Result<Access, Error> {
+        let (url, exists) = (self.0.display().to_string(), self.0.join("config").exists());
+        Ok(Access { url, exists, password: b"secret".to_vec(), ..Access::default() })
+    }
+}
+
+struct Fixture {
+    restic: Restic,
+    source: Transfer,
+    target: Transfer,
+}
+
+impl Fixture {
+    fn new(binary: PathBuf, dir: &Path) -> Self {
+        sh(dir, "mkdir source target");
+        let [source, target] =
+            ["source", "target"].map(|name| Transfer { path: dir.join(name), ..Transfer::default() });
+        sh(&source.path, FILL);
+        let restic = Restic::new(binary, dir.join("restic"), Arc::new(Repository(dir.join("repository"))));
+        Self { restic, source, target }
+    }
+
+    async fn copy(&self, mode: Mode) -> String {
+        let id = self.restic.back_up(&self.source, mode).await.unwrap();
+        self.restic.restore(&self.target, &id).await.unwrap();
+        assert_eq!(sh(&self.source.path, DESCRIBE), sh(&self.target.path, DESCRIBE));
+        id
+    }
+}
+
+fn sh(dir: &Path, script: &str) -> String {
+    let output = Command::new("sh").args(["-ec", script]).current_dir(dir).output().unwrap();
+    assert!(output.status.success(), "{script}: {}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// `make test` installs the distribution's restic and a recent one.
+fn binaries() -> BTreeSet<PathBuf> {
+    let dirs = env::var_os("KONTIKI_PEERS").map(PathBuf::from).into_iter().chain(["/usr/bin".into()]);
+    let mut found: BTreeSet<PathBuf> = dirs.map(|dir| dir.join("restic")).collect();
+    found.retain(|binary| rustix::process::geteuid().is_root() && Version::of(binary).is_some());
+    if found.is_empty() {
+        test_support::skip("root or restic");
+    }
+    found
+}
+
+#[tokio::test]
+async fn a_move_preserves_metadata_and_a_damaged_snapshot_fails() {
+    for binary in binaries() {
+        let dir = tempfile::tempdir().unwrap();
+        let node = Fixture::new(binary, dir.path());
+        node.copy(Mode::Live).await;
+        sh(&node.target.path, "test $(stat -c %b sparse) -lt 100");
+        assert!(node.source.status.lock().bytes_total > 4 << 20);
+        sh(&node.source.path, EDIT);
+        let id = node.copy(Mode::Final).await;
+
+        sh(dir.path(), "rm -r target/*; find repository/data -type f -exec shred -x -n1 {} +");
+        let error = node.restic.restore(&node.target, &id).await.unwrap_err();
+        assert!(error.to_string().starts_with("restic restore failed"), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn a_write_to_a_dirty_mapped_page_reaches_the_next_backup() {
+    let Some(binary) = binaries().pop_first() else { return };
+    let dir = tempfile::tempdir().unwrap();
+    let node = Fixture::new(binary, dir.path());
+    sh(dir.path(), "mkfifo written resume");
+    node.restic.back_up(&node.source, Mode::Live).await.unwrap();
+    let script = "import mmap; file = open('source/old', 'r+b'); page = mmap.mmap(file.fileno(), 0)
+page[0] = 65; open('written', 'w').close(); open('resume').read(); page[0] = 66";
+    let mut writer = tokio::process::Command::new("python3");
+    let mut writer = writer.args(["-c", script]).current_dir(dir.path()).kill_on_drop(true).spawn().unwrap();
+    sh(dir.path(), "cat written");
+    // Like the pass during a freeze, this one does not sync.
+    node.restic.back_up(&node.source, Mode::Final).await.unwrap();
+    sh(dir.path(), ": >resume");
+    assert!(writer.wait().await.unwrap().success());
+    node.copy(Mode::Final).await;
+}
+
+#[tokio::test]
+async fn a_clone_is_backed_up_where_the_file_system_has_reflinks() {
+    let Some(binary) = binaries().pop_first() else { return };
+    let dir = tempfile::tempdir().unwrap();
+    // Threads and processes that the test starts inherit the namespace.
+    nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).unwrap();
+    sh(dir.path(), "mount --make-rprivate /; mkdir disk; truncate -s 300M image");
+    if sh(dir.path(), "PATH=$PATH:/sbin; mkfs.xfs -q image && mount -o loop image disk || echo no")
+        .contains("no")
+    {
+        return test_support::skip("XFS");
+    }
+    let node = Fixture::new(binary.clone(), &dir.path().join("disk"));
+    node.restic.back_up(&node.source, Mode::Consistent).await.unwrap();
+    sh(&node.source.path, EDIT);
+    node.copy(Mode::Consistent).await;
+    assert!(!snapshot::clone_path(&node.source.path).exists());
+    let list = format!(
+        "RESTIC_PASSWORD=secret {} -r disk/repository --no-cache snapshots; umount -l disk",
+        binary.display()
+    );
+    assert_eq!(sh(dir.path(), &list).matches("clone-0").count(), 2);
+}
+
+#[tokio::test]
+async fn a_confined_program_follows_no_link_and_opens_no_device() {
+    if !rustix::process::geteuid().is_root() {
+        return test_support::skip("root");
+    }
+    let dir = tempfile::tempdir().unwrap();
+    sh(dir.path(), "mkdir volume; touch secret volume/file; ln -s $PWD volume/out; mknod volume/null c 1 3");
+    for (script, is_writable, is_allowed) in [
+        ("cat data/file", false, true),
+        ("echo >data/file", true, true),
+        ("echo >data/file", false, false),
+        ("cat data/out/secret", false, false),
+        ("cat data/../secret", false, false),
+        ("echo >data/out/secret", true, false),
+        ("cat data/null", false, false),
+    ] {
+        let [scratch, volume] = ["scratch", "volume"].map(|name| dir.path().join(name));
+        let mut command = confine::command(Path::new("sh"), &scratch, &volume, is_writable).unwrap();
+        assert_eq!(
+            command.args(["-c", script]).output().await.unwrap().status.success(),
+            is_allowed,
+            "{script}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_missing_restic_is_reported() {
+    let restic = Restic::new("/missing/restic".into(), PathBuf::new(), Arc::new(Repository(PathBuf::new())));
+    assert!(matches!(restic.back_up(&Transfer::default(), Mode::Live).await, Err(Error::NoRestic)));
+}

@@ -1,0 +1,142 @@
+//! File operations for volume backups. Like those in [`tree`], they never follow a link out of the directory.
+
+use std::{
+    ffi::CStr,
+    fs::{self, File},
+    io,
+    os::{
+        fd::{AsFd as _, BorrowedFd, OwnedFd},
+        unix::fs::FileExt as _,
+    },
+    path::{Path, PathBuf},
+};
+
+use jiff::Timestamp;
+use rustix::{
+    fs::{
+        AtFlags, FallocateFlags, FileType, Mode, OFlags, ResolveFlags, Statx, StatxFlags, StatxTimestamp,
+        Timespec, Timestamps, UTIME_NOW, UTIME_OMIT, fallocate, ioctl_ficlone, openat, openat2, statx,
+        syncfs, unlinkat, utimensat,
+    },
+    io::Errno,
+};
+
+use super::tree;
+
+/// The smallest run of zeros that becomes a hole.
+const HOLE_BYTES: usize = 64 * 1024;
+
+/// Writes back the file system of a directory. Unlike `fsync`, this hides no write error from a file's owner.
+pub(crate) fn sync(path: &Path) -> io::Result<()> {
+    Ok(syncfs(File::open(path)?)?)
+}
+
+/// The location of a directory's temporary reflink copy.
+pub(crate) fn clone_path(path: &Path) -> PathBuf {
+    path.with_file_name(format!(".clone-{}", path.file_name().unwrap_or_default().display()))
+}
+
+/// Whether a directory can be copied to its [`clone_path`] with reflinks.
+pub(crate) fn has_reflinks(path: &Path) -> bool {
+    let attempt = || -> io::Result<()> {
+        let parent = File::open(path.parent().unwrap_or(path))?;
+        let same_mount = ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV;
+        openat2(&parent, path.file_name().unwrap_or_default(), OFlags::CLOEXEC, Mode::empty(), same_mount)?;
+        let create = || openat(&parent, c".", OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC, Mode::RWXU);
+        Ok(ioctl_ficlone(create()?, create()?)?)
+    };
+    attempt().is_ok()
+}
+
+/// Updates the change time of the files that were modified at or after `since`, by setting their access time.
+pub(crate) fn touch_modified(path: &Path, since: Timestamp) -> io::Result<()> {
+    let special = |tv_nsec| Timespec { tv_sec: 0, tv_nsec };
+    let times = Timestamps { last_access: special(UTIME_NOW), last_modification: special(UTIME_OMIT) };
+    visit(path, |at, name, found| {
+        if is_file(found) && time(found.stx_mtime) >= since {
+            match utimensat(at, name, &times, AtFlags::SYMLINK_NOFOLLOW) {
+                // An immutable or append-only file cannot be overwritten either.
+                Err(Errno::NOENT | Errno::PERM) => {}
+                outcome => outcome?,
+            }
+        }
+        Ok(())
+    })
+}
+
+/// Whether `test` holds for the modification time and change time of the directory or of any entry below it.
+pub(crate) fn any(path: &Path, test: impl Fn(Timestamp, Timestamp) -> bool) -> io::Result<bool> {
+    let mut is_found = false;
+    visit(path, |_, _, found| {
+        is_found |= test(time(found.stx_mtime), time(found.stx_ctime));
+        Ok(())
+    })?;
+    Ok(is_found)
+}
+
+/// Leaves each file with only one of its names.
+pub(crate) fn remove_hard_links(path: &Path) -> io::Result<()> {
+    visit(path, |at, name, found| {
+        if is_file(found) && found.stx_nlink > 1 {
+            unlinkat(at, name, AtFlags::empty())?;
+        }
+        Ok(())
+    })
+}
+
+/// Empties a directory, which keeps its quota project.
+pub(crate) fn clear(path: &Path) -> io::Result<()> {
+    fs::read_dir(path)?.try_for_each(|entry| tree::remove(&entry?.path()))
+}
+
+/// Turns runs of zeros into holes, in a directory that is not in use.
+pub(crate) fn punch_holes(path: &Path) -> io::Result<()> {
+    let (zeros, mut block) = (vec![0_u8; HOLE_BYTES], vec![0_u8; HOLE_BYTES]);
+    let length = HOLE_BYTES as u64;
+    visit(path, |at, name, found| {
+        // A write would remove the capabilities of an executable.
+        if !is_file(found) || found.stx_size < length || found.stx_mode & 0o111 != 0 {
+            return Ok(());
+        }
+        let file = File::from(tree::open_entry(at, name, OFlags::RDWR)?);
+        let modified = file.metadata()?.modified()?;
+        for offset in (0..found.stx_size / length).map(|index| index * length) {
+            file.read_exact_at(&mut block, offset)?;
+            if block == zeros {
+                match fallocate(&file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, offset, length)
+                {
+                    Err(Errno::OPNOTSUPP) => break,
+                    outcome => outcome?,
+                }
+            }
+        }
+        file.set_modified(modified)
+    })
+}
+
+fn visit(
+    path: &Path,
+    mut each: impl FnMut(BorrowedFd<'_>, &CStr, &Statx) -> io::Result<()>,
+) -> io::Result<()> {
+    let top = OwnedFd::from(File::open(path)?);
+    let mut inspect = |at: BorrowedFd<'_>, name: &CStr| match statx(
+        at,
+        name,
+        AtFlags::SYMLINK_NOFOLLOW,
+        StatxFlags::BASIC_STATS,
+    ) {
+        Ok(found) => each(at, name, &found),
+        Err(Errno::NOENT) => Ok(()),
+        Err(error) => Err(error.into()),
+    };
+    inspect(top.as_fd(), c".")?;
+    tree::walk(&top, inspect)
+}
+
+fn is_file(found: &Statx) -> bool {
+    FileType::from_raw_mode(found.stx_mode.into()) == FileType::RegularFile
+}
+
+fn time(stamp: StatxTimestamp) -> Timestamp {
+    Timestamp::new(stamp.tv_sec, stamp.tv_nsec.cast_signed()).unwrap_or(Timestamp::MAX)
+}

@@ -1,0 +1,141 @@
+//! Replaces the live copy of a volume after a move or restore.
+//!
+//! ```text
+//!   .staging-NAME-EPOCH <--> .staged-NAME-EPOCH --activate--> NAME --retire--> .trash/NAME.epoch-EPOCH
+//! ```
+//!
+//! Each arrow is one durable rename. A superseded copy has its own name in the trash, so it is never taken back for its volume.
+
+use std::{cmp::Ordering, fs, path::PathBuf, time::Duration};
+
+use client::{refs, volume_tasks};
+use k8s_openapi::api::core::v1::PersistentVolume;
+use tracing::info;
+
+use super::{
+    Directory, Error,
+    directory::{Record, exists, failed, has_files, remove_file, rename},
+};
+use crate::{
+    sys::{snapshot, tree},
+    volume::{entries, make_dir},
+};
+
+impl Directory {
+    /// The location of the live copy, if it has this epoch.
+    pub(crate) fn live_copy(&self, name: &str, epoch: u64) -> Result<PathBuf, Error> {
+        match self.live_epoch(name)? {
+            Some(found) if found == epoch => self.path(name),
+            Some(found) => Err(Error::OtherEpoch { name: name.to_owned(), found, expected: epoch }),
+            None => Err(Error::NotFound(name.to_owned())),
+        }
+    }
+
+    /// Fails while a pod uses the live copy.
+    pub(crate) fn check_unused(&self, name: &str) -> Result<(), Error> {
+        let live = self.path(name)?;
+        if self.is_used(&live).map_err(failed("find the users of", &live))? {
+            return Err(Error::InUse(name.to_owned()));
+        }
+        Ok(())
+    }
+
+    /// Returns the directory to restore into, and marks it as incomplete.
+    pub(crate) fn begin_staging(&self, name: &str, epoch: u64) -> Result<PathBuf, Error> {
+        // A restored cluster forgets its running operations.
+        for path in entries(&self.volumes).map_err(failed("list", &self.volumes))? {
+            let older = path.to_string_lossy().rsplit('-').next().and_then(|text| text.parse::<u64>().ok());
+            if let Some(older) = older.filter(|older| *older < epoch) {
+                self.abandon(name, older)?;
+            }
+        }
+        let ([staging, staged], _lock) = (self.stages(name, epoch)?, self.lock()?);
+        if exists(&staged)? {
+            rename(&staged, &staging)?;
+        } else if !exists(&staging)? {
+            make_dir(&staging, 0o700).map_err(failed("create", &staging))?;
+        }
+        Ok(staging)
+    }
+
+    /// Marks the staged copy as complete. Its data must be synced.
+    pub(crate) fn finish_staging(&self, name: &str, epoch: u64) -> Result<(), Error> {
+        let ([staging, staged], _lock) = (self.stages(name, epoch)?, self.lock()?);
+        rename(&staging, &staged)
+    }
+
+    /// Erases a staged copy. No pod has written to it, so it bypasses the trash.
+    pub(crate) fn abandon(&self, name: &str, epoch: u64) -> Result<(), Error> {
+        let ([staging, staged], lock) = (self.stages(name, epoch)?, self.lock()?);
+        if exists(&staged)? {
+            rename(&staged, &staging)?;
+        }
+        drop(lock);
+        tree::remove(&staging).map_err(failed("erase", &staging))
+    }
+
+    /// Makes the staged copy live. A previous live copy is held in the trash.
+    pub(crate) fn activate(
+        &self,
+        volume: &PersistentVolume,
+        epoch: u64,
+        cluster: String,
+        machine: String,
+    ) -> Result<(), Error> {
+        let name = refs::name(volume);
+        let (paths, [_, staged], _lock) = (self.paths(name)?, self.stages(name, epoch)?, self.lock()?);
+        let other = |found, expected| Error::OtherEpoch { name: name.to_owned(), found, expected };
+        if volume_tasks::epoch(volume) != epoch {
+            return Err(other(epoch, volume_tasks::epoch(volume)));
+        }
+        paths.take_back()?;
+        match self.live_epoch(name)?.map(|found| (found.cmp(&epoch), found)) {
+            Some((Ordering::Equal, _)) => return Ok(()),
+            Some((Ordering::Greater, found)) => return Err(other(found, epoch)),
+            _ if !exists(&staged)? => return Err(Error::NotStaged(name.to_owned())),
+            Some((Ordering::Less, found)) => self.supersede(name, found, true)?,
+            None => {}
+        }
+        let spec = volume.spec.clone().unwrap_or_default();
+        paths.write_record(&Record { cluster, machine, is_ephemeral: false, epoch, spec })?;
+        rename(&staged, &paths.live)
+    }
+
+    /// Moves a live copy that is older than `epoch` to the trash. With `keep`, it does not expire.
+    pub(crate) fn retire(&self, name: &str, epoch: u64, keep: bool) -> Result<(), Error> {
+        let _lock = self.lock()?;
+        match self.live_epoch(name)? {
+            Some(found) if found < epoch => self.supersede(name, found, keep),
+            _ => Ok(()),
+        }
+    }
+
+    /// Writes no data, so that it works on a full disk.
+    fn supersede(&self, name: &str, epoch: u64, keep: bool) -> Result<(), Error> {
+        self.check_unused(name)?;
+        let (from, to) = (self.paths(name)?, self.paths(&format!("{name}.epoch-{epoch}"))?);
+        if exists(&from.record)? && !exists(&to.record)? {
+            fs::hard_link(&from.record, &to.record).map_err(failed("link", &to.record))?;
+        }
+        let clone = snapshot::clone_path(&from.live);
+        tree::remove(&clone).map_err(failed("erase", &clone))?;
+        rename(&from.live, &to.trashed)?;
+        info!(path = %to.trashed.display(), "moved a superseded copy of a volume to the trash");
+        remove_file(&from.record)?;
+        if keep { Ok(()) } else { to.write_waited(Duration::ZERO) }
+    }
+
+    fn live_epoch(&self, name: &str) -> Result<Option<u64>, Error> {
+        let paths = self.paths(name)?;
+        let record = paths.read_record();
+        // As for a mount, an empty directory without a record is not a copy.
+        let has_data = if record.is_some() { exists(&paths.live)? } else { has_files(&paths.live)? };
+        Ok(has_data.then(|| record.map_or(0, |record| record.epoch)))
+    }
+
+    /// The locations of an incomplete and a complete staged copy. They are beside the volumes, where quota projects are allocated.
+    fn stages(&self, name: &str, epoch: u64) -> Result<[PathBuf; 2], Error> {
+        let live = self.path(name)?;
+        Ok(["staging", "staged"].map(|stage| live.with_file_name(format!(".{stage}-{name}-{epoch}"))))
+    }
+}
