@@ -84,6 +84,7 @@ pub(crate) async fn start(mut plan: Plan, startup: &mut Startup) -> Result<Contr
     let replicas = plan.replicas.take();
     let new_replica = replicas.clone().zip(store.clone()).filter(|_| !matches!(plan.start, Start::Resume(_)));
     let mut backups = None;
+    let has_backup_location = plan.backups.as_ref().is_some_and(|backups| !backups.location.is_empty());
     if let Some(store) = &on_disk {
         let dialer = plan.host.as_ref().map(Host::dialer);
         Box::pin(backup::fence::check(&this, store, dialer.clone())).await?;
@@ -142,6 +143,16 @@ pub(crate) async fn start(mut plan: Plan, startup: &mut Startup) -> Result<Contr
         operations::ClusterAdmin::new(&options.data_dir, Some(address.port()))
     });
     if let Some(backups) = backups.clone() {
+        if host.is_none()
+            && options.apis == registry::Apis::Kubernetes
+            && !options.disable.contains(&Component::LocalStorage)
+        {
+            let controller =
+                operations::volumes::serve(&api, backups.options(), &this.pki_dir, has_backup_location);
+            if options.controllers {
+                plugins.push(Arc::new(controller));
+            }
+        }
         api.add_report(backups);
     }
     api.add_report(Arc::new(crate::metrics::Report(etcd_api.as_ref().map(|(_, routes)| routes.clone()))));

@@ -43,6 +43,11 @@ impl Key {
         hex(self.derive("proof").as_ref())
     }
 
+    /// The password of a volume's restic repository: the HMAC-SHA256 of `volume/NAME` under the text of this key, in hexadecimal.
+    pub fn volume_password(&self, volume: &str) -> String {
+        hex(self.derive(&format!("volume/{volume}")).as_ref())
+    }
+
     fn derive(&self, purpose: &str) -> hmac::Tag {
         let key = hmac::Key::new(hmac::HMAC_SHA256, self.0.to_string().expose_secret().as_bytes());
         hmac::sign(&key, purpose.as_bytes())

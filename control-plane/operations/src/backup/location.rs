@@ -204,7 +204,7 @@ impl Writer {
     }
 }
 
-fn check_room(dir: &Path, bytes: u64) -> Result<(), Error> {
+pub(crate) fn check_room(dir: &Path, bytes: u64) -> Result<(), Error> {
     let free = free_bytes(dir).map_err(failed("look at the disk of", dir))?;
     let needed = bytes.saturating_add(FREE_BYTES_MIN);
     if free >= needed {

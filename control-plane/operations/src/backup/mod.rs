@@ -30,7 +30,7 @@ mod objects;
 pub mod probe;
 mod recovery;
 pub mod restore;
-mod s3;
+pub(crate) mod s3;
 pub mod service;
 mod socket;
 #[cfg(test)]
@@ -47,6 +47,7 @@ pub use archive::{Manifest, Verified};
 pub use choice::choose;
 pub use error::Error;
 pub use key::Key;
+pub(crate) use location::check_room;
 pub use location::{Entry, Location};
 pub use recovery::{open_source, restore_into};
 pub use s3::S3Error;

@@ -86,34 +86,8 @@ pub(super) struct Bucket {
 }
 
 impl Bucket {
-    /// The options override the `AWS_*` variables. Without an access key in either, the machine's role is used.
     pub(super) fn new(name: &str, options: &Options) -> Result<Self, Error> {
-        // Not every S3 server has bulk deletion.
-        let mut builder = AmazonS3Builder::from_env()
-            .with_bucket_name(name)
-            .with_retry(RETRY)
-            .with_disable_bulk_delete(true);
-        if let Some(region) = &options.s3_region {
-            builder = builder.with_region(region);
-        }
-        if let Some(endpoint) = &options.s3_endpoint {
-            let uri = endpoint.parse::<http::Uri>().unwrap_or_default();
-            if !matches!((uri.scheme_str(), uri.path()), (Some("http" | "https"), "/")) {
-                return Err(S3Error::Endpoint(endpoint.clone()).into());
-            }
-            builder = builder.with_config(AmazonS3ConfigKey::S3Endpoint, endpoint);
-        }
-        if let Some(path) = &options.s3_credentials_file {
-            let found = credentials(&String::from_utf8_lossy(&read(path)?)).ok_or(S3Error::Credentials)?;
-            builder = builder.with_credentials(Arc::new(StaticCredentialProvider::new(found)));
-        }
-        let trust = match &options.s3_ca_file {
-            Some(path) => Trust::bundle(&read(path)?).map_err(S3Error::Trust)?,
-            None => Trust::system(),
-        };
-        let client = options.http_proxy.configure(Client::builder(Arc::new(trust.anonymous())));
-        let transport = Transport(client.connect_timeout(CONNECT_TIMEOUT).build());
-        let store = builder.with_http_connector(transport).build().map_err(S3Error::Request)?;
+        let store = connect(name, options, PART_BYTES)?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         Ok(Self { store, runtime: runtime.map_err(S3Error::Runtime)? })
     }
@@ -144,6 +118,34 @@ impl Bucket {
     }
 }
 
+/// The options override the `AWS_*` variables. Without an access key in either, the machine's role is used.
+pub(crate) fn connect(name: &str, options: &Options, response_bytes_max: usize) -> Result<AmazonS3, Error> {
+    // Not every S3 server has bulk deletion.
+    let mut builder =
+        AmazonS3Builder::from_env().with_bucket_name(name).with_retry(RETRY).with_disable_bulk_delete(true);
+    if let Some(region) = &options.s3_region {
+        builder = builder.with_region(region);
+    }
+    if let Some(endpoint) = &options.s3_endpoint {
+        let uri = endpoint.parse::<http::Uri>().unwrap_or_default();
+        if !matches!((uri.scheme_str(), uri.path()), (Some("http" | "https"), "/")) {
+            return Err(S3Error::Endpoint(endpoint.clone()).into());
+        }
+        builder = builder.with_config(AmazonS3ConfigKey::S3Endpoint, endpoint);
+    }
+    if let Some(path) = &options.s3_credentials_file {
+        let found = credentials(&String::from_utf8_lossy(&read(path)?)).ok_or(S3Error::Credentials)?;
+        builder = builder.with_credentials(Arc::new(StaticCredentialProvider::new(found)));
+    }
+    let trust = match &options.s3_ca_file {
+        Some(path) => Trust::bundle(&read(path)?).map_err(S3Error::Trust)?,
+        None => Trust::system(),
+    };
+    let client = options.http_proxy.configure(Client::builder(Arc::new(trust.anonymous())));
+    let transport = Transport(client.connect_timeout(CONNECT_TIMEOUT).build(), response_bytes_max);
+    Ok(builder.with_http_connector(transport).build().map_err(S3Error::Request)?)
+}
+
 /// Reads lines of `name = value`: those of the profile `default`, or those before any profile.
 fn credentials(text: &str) -> Option<AwsCredential> {
     let text = text.split_once("[default]").map_or(text, |(_, profile)| profile);
@@ -159,7 +161,7 @@ fn credentials(text: &str) -> Option<AwsCredential> {
 /// Sends requests with the shared HTTP client. The default client of `object_store` would refuse a self-signed CA as a server's
 /// certificate, send requests for instance credentials to the proxy, and read responses of any size.
 #[derive(Clone)]
-struct Transport(Client);
+struct Transport(Client, usize);
 
 impl fmt::Debug for Transport {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -184,7 +186,7 @@ impl HttpService for Transport {
         let response = self.0.request(request.map(|body| body.map_err(BoxError::from).boxed_unsync()));
         let exchange = async {
             let (head, body) = response.await?.into_parts();
-            let body = Limited::new(body, PART_BYTES).collect().await?.to_bytes();
+            let body = Limited::new(body, self.1).collect().await?.to_bytes();
             Ok::<_, BoxError>(HttpResponse::from_parts(head, body.into()))
         };
         let result =

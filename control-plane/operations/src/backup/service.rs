@@ -72,6 +72,11 @@ impl Service {
         Arc::new(Self { job, state_dir, status: Mutex::new((status, 0)), turn: tokio::sync::Mutex::new(()) })
     }
 
+    /// The options in effect, with the location filled in.
+    pub fn options(&self) -> &Options {
+        &self.job.source.backups
+    }
+
     /// Runs until the server stops.
     pub async fn run(self: Arc<Self>) {
         let work = futures::future::join(self.follow_schedule(), socket::serve(&self));

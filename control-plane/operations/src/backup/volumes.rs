@@ -13,7 +13,11 @@ use std::{
 
 use api::known_bugs::{self, Bug};
 use api::{Status, meta};
-use client::local_volumes::REMOVED;
+use client::{
+    local_volumes::{CREATED_ON, REMOVED},
+    volume_backups::{REQUEST, RESTORED, STATE},
+    volume_tasks::HOLD,
+};
 use registry::Registry;
 use serde_json::Value;
 use tracing::warn;
@@ -61,7 +65,11 @@ async fn edit_objects(registry: &Registry, generation: &str) -> Result<(), Statu
         }
     };
     registry.edit_restored("persistentvolumeclaims", &mut note_claim).await?;
-    registry.edit_restored("persistentvolumes", &mut |volume| retain(volume, &claims)).await?;
+    let mut guard = |volume: &mut Value| {
+        retain(volume, &claims);
+        mark_restored(volume);
+    };
+    registry.edit_restored("persistentvolumes", &mut guard).await?;
     registry.edit_restored("nodes", &mut cancel_orders).await
 }
 
@@ -79,6 +87,19 @@ fn retain(volume: &mut Value, claims: &BTreeMap<String, bool>) {
             volume = meta::name(volume),
             "a restored volume could have been erased; its reclaim policy is now Retain"
         );
+    }
+}
+
+/// A local volume may have moved since the backup, and a pending request may have been served already.
+pub(crate) fn mark_restored(volume: &mut Value) {
+    let Some(Value::Object(annotations)) = volume.pointer_mut("/metadata/annotations") else { return };
+    annotations.remove(REQUEST);
+    if annotations.contains_key(STATE) {
+        let reason = "the cluster was restored, and the backup location has yet to confirm the volume's node";
+        annotations.insert(HOLD.to_owned(), reason.into());
+    }
+    if annotations.contains_key(STATE) || annotations.contains_key(CREATED_ON) {
+        annotations.insert(RESTORED.to_owned(), "true".into());
     }
 }
 

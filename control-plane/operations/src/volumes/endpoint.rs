@@ -1,0 +1,207 @@
+//! Serves the repositories to nodes, with version 2 of [restic's REST protocol](https://restic.readthedocs.io/en/stable/REST_backend.html).
+//!
+//! Two paths are additions: `NAME/password` for nodes, and `NAME/catalog` for users who may get the PersistentVolume.
+
+use std::{ops::Range, sync::Arc, time::Duration};
+
+use api::{Reason, Status, identity};
+use apiserver::endpoint::{self, Access, Answer, Call, Service};
+use async_trait::async_trait;
+use bytes::Bytes;
+use client::{
+    error::chain,
+    protected::{self, VOLUME_TASKS},
+    typed::resource_of,
+    volume_tasks::{Action, VolumeTask},
+};
+use http::{HeaderValue, header};
+use registry::Caller;
+use sha2::{Digest as _, Sha256};
+
+use super::{
+    Error, Repositories as _,
+    repositories::CATALOG,
+    storage::{FILE_BYTES_MAX, Storage, is_id},
+};
+use crate::backup::hex;
+
+const BINARY: &str = "application/octet-stream";
+const LISTING: &str = "application/vnd.x.restic.rest.v2";
+const KINDS: [&str; 5] = ["data", "index", "keys", "locks", "snapshots"];
+/// Each call holds one file in memory.
+const CALLS_MAX: usize = 16;
+/// A node can learn of its task before this server's cache does, and restic does not retry a refusal.
+const CACHE_WAITS_MS: [u64; 4] = [20, 100, 400, 1500];
+
+pub(super) struct Endpoint {
+    pub(super) access: Access,
+    pub(super) storage: Arc<Storage>,
+}
+
+/// A node's access to a repository.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Grant {
+    Read,
+    Append,
+}
+
+#[async_trait]
+impl Service for Endpoint {
+    async fn serve(&self, call: Call) -> Result<Answer, Status> {
+        let (volume, path) = call.path.split_once('/').unwrap_or((call.path.as_str(), ""));
+        if !volume.starts_with(|first: char| first.is_ascii_alphanumeric()) {
+            return Err(Status::no_such_resource());
+        }
+        let Some(node) = identity::node_of(&call.caller.user, &call.caller.groups) else {
+            if (call.method.as_str(), path) != ("GET", "catalog") {
+                return Err(forbidden("only nodes can access a repository"));
+            }
+            let get = endpoint::Action {
+                verb: "get",
+                resource: "persistentvolumes",
+                name: volume,
+                ..Default::default()
+            };
+            self.access.require(&call.caller, get).await?;
+            return Answer::json(&self.storage.catalog(volume).await?.unwrap_or_default());
+        };
+        let mut waits = CACHE_WAITS_MS.into_iter();
+        loop {
+            if let Some(grant) = self.find_grant(node, volume)? {
+                return execute(&self.storage, grant, volume, path, &call).await;
+            }
+            let wait = waits.next().ok_or_else(|| forbidden("the node has no task for this repository"))?;
+            tokio::time::sleep(Duration::from_millis(wait)).await;
+        }
+    }
+
+    fn calls_max(&self) -> usize {
+        CALLS_MAX
+    }
+
+    fn upload_bytes_max(&self, caller: &Caller) -> Option<usize> {
+        identity::node_of(&caller.user, &caller.groups).map(|_| FILE_BYTES_MAX)
+    }
+}
+
+impl Endpoint {
+    fn find_grant(&self, node: &str, repository: &str) -> Result<Option<Grant>, Status> {
+        let tasks = self.access.registry().cached(&resource_of::<VolumeTask>());
+        let tasks = tasks.ok_or_else(|| Status::unavailable("this server has no current volume tasks"))?;
+        let grants = tasks.iter().filter_map(|stored| {
+            let json = stored.json.bytes();
+            let json = std::str::from_utf8(&json).ok().filter(|json| json.contains(repository))?;
+            let task = protected::accept::<VolumeTask>(&VOLUME_TASKS, serde_json::from_str(json).ok()?)?;
+            grant(&task, node, repository)
+        });
+        Ok(grants.max())
+    }
+}
+
+impl From<Error> for Status {
+    fn from(error: Error) -> Self {
+        // restic shows only the status code.
+        tracing::warn!(error = chain(&error), "cannot serve a volume's repository");
+        Self::unavailable(chain(&error))
+    }
+}
+
+pub(super) fn grant(task: &VolumeTask, node: &str, wanted: &str) -> Option<Grant> {
+    let (repository, grant) = match &task.spec.action {
+        Action::Backup { .. } => (&task.spec.volume, Grant::Append),
+        Action::Restore { repository, .. } => (repository, Grant::Read),
+        Action::Activate | Action::Retire { .. } | Action::Abandon => return None,
+    };
+    (task.spec.node_name == node && repository == wanted && !task.is_finished()).then_some(grant)
+}
+
+pub(super) async fn execute(
+    storage: &Storage,
+    grant: Grant,
+    volume: &str,
+    path: &str,
+    call: &Call,
+) -> Result<Answer, Status> {
+    let (kind, id) = path.split_once('/').unwrap_or((path, ""));
+    let file = || match kind {
+        "config" if id.is_empty() => Ok(format!("{volume}/config")),
+        "data" if is_id(id) => Ok(format!("{volume}/data/{}/{id}", &id[..2])),
+        _ if KINDS.contains(&kind) && is_id(id) => Ok(format!("{volume}/{kind}/{id}")),
+        _ => Err(Status::no_such_resource()),
+    };
+    let empty = || Answer::bytes(BINARY, Bytes::new());
+    match (call.method.as_str(), grant) {
+        ("GET", _) if path == "password" => {
+            // The first request of a task detects a server that has another location than the controller's.
+            storage.size(&format!("{volume}/{CATALOG}")).await?.ok_or(Error::NoCatalog)?;
+            Ok(Answer::bytes("text/plain", storage.password(volume).await?))
+        }
+        ("GET", _) if KINDS.contains(&path) => {
+            let entries = storage.list(&format!("{volume}/{kind}")).await?;
+            Ok(Answer::bytes(LISTING, serde_json::to_vec(&entries).map_err(Status::internal)?))
+        }
+        ("GET", _) => download(storage, &file()?, call.headers.get(header::RANGE)).await,
+        ("HEAD", _) => {
+            let size = storage.size(&file()?).await?.ok_or_else(Status::no_such_resource)?;
+            Ok(empty().with_header(header::CONTENT_LENGTH, size.into()))
+        }
+        ("POST", Grant::Append) if path.is_empty() => {
+            require_uninitialized(storage, volume).await?;
+            // An interrupted `restic init` leaves a key, which would make every later one fail.
+            for key in storage.list(&format!("{volume}/keys")).await? {
+                storage.delete(&format!("{volume}/keys/{}", key.name)).await?;
+            }
+            Ok(empty())
+        }
+        ("POST", Grant::Append) => {
+            let (file, body) = (file()?, call.body.clone());
+            if matches!(kind, "config" | "keys") {
+                require_uninitialized(storage, volume).await?;
+            }
+            // A file can thus be replaced only with the same content.
+            let digest = tokio::task::spawn_blocking(move || hex(&Sha256::digest(&body))).await;
+            if kind != "config" && digest.map_err(Status::internal)? != id {
+                return Err(Status::bad_request("the name is not the SHA-256 of the content"));
+            }
+            storage.write(&file, call.body.clone()).await?;
+            Ok(empty())
+        }
+        ("DELETE", Grant::Append) if kind == "locks" => {
+            storage.delete(&file()?).await?;
+            Ok(empty())
+        }
+        _ => Err(forbidden("the node's task does not allow this change")),
+    }
+}
+
+async fn download(storage: &Storage, file: &str, range: Option<&HeaderValue>) -> Result<Answer, Status> {
+    let range = range
+        .map(|range| parse_range(range).ok_or_else(|| Status::bad_request("invalid range")))
+        .transpose()?;
+    let content = storage.read(file, range.clone()).await?.ok_or_else(Status::no_such_resource)?;
+    let Some(Range { start, .. }) = range else { return Ok(Answer::bytes(BINARY, content)) };
+    let last =
+        content.len().checked_sub(1).ok_or_else(|| Status::bad_request("the range is outside the file"))?;
+    let range = HeaderValue::try_from(format!("bytes {start}-{}/*", start + last as u64));
+    Ok(Answer::bytes(BINARY, content).with_header(header::CONTENT_RANGE, range.map_err(Status::internal)?))
+}
+
+pub(super) fn parse_range(header: &HeaderValue) -> Option<Range<u64>> {
+    let (first, last) = header.to_str().ok()?.strip_prefix("bytes=")?.split_once('-')?;
+    let last: u64 = if last.is_empty() { FILE_BYTES_MAX as u64 } else { last.parse().ok()? };
+    let first: u64 = first.parse().ok()?;
+    (first <= last).then_some(first..last.checked_add(1)?)
+}
+
+async fn require_uninitialized(storage: &Storage, volume: &str) -> Result<(), Status> {
+    if storage.size(&format!("{volume}/config")).await?.is_some()
+        || !storage.snapshots(volume).await?.is_empty()
+    {
+        return Err(forbidden("the repository is already initialized"));
+    }
+    Ok(())
+}
+
+fn forbidden(message: &str) -> Status {
+    Status::failure(Reason::Forbidden, message)
+}

@@ -1,0 +1,57 @@
+//! Backups, snapshots, moves and recovery of local volumes.
+//!
+//! ```text
+//!   request, schedule, VolumeSnapshot, taint ──► Controller ──► VolumeTask ──► node agent ──► restic
+//!                                                    │ catalog, retention                       │ REST protocol
+//!                                                    └──────► LOCATION/volumes/NAME/ ◄──── API server
+//! ```
+//!
+//! Each volume has its own restic repository and [password](crate::backup::Key::volume_password).
+//!
+//! 1. A volume switches to a new copy in one update of its PersistentVolume, after that copy is complete. An earlier failure leaves
+//!    the old copy in use.
+//! 2. A node reaches a repository only while it has a task for it, and cannot delete or overwrite a backup.
+//! 3. Only snapshots in the repository's catalog are restored. The catalog also names the valid copy, which corrects a cluster that
+//!    was restored to an older state.
+//!
+//! The repository of a deleted volume is never removed.
+
+mod controller;
+mod endpoint;
+mod error;
+mod metrics;
+mod plan;
+mod repositories;
+mod snapshots;
+mod steps;
+mod storage;
+mod tasks;
+#[cfg(test)]
+mod tests;
+
+use std::{path::Path, sync::Arc, time::Duration};
+
+pub use controller::Controller;
+pub use error::Error;
+pub use repositories::Repositories;
+
+use crate::backup;
+
+/// The time between backups of a volume whose claim and class set none.
+const DEFAULT_INTERVAL: Duration = Duration::from_secs(15 * 60);
+
+/// Serves the repositories and the metric, and returns the plugin for the caller to run. Unless `is_scheduled`, only claims and classes
+/// that set an interval get scheduled backups.
+pub fn serve(
+    api: &apiserver::Handle,
+    options: &backup::Options,
+    pki_dir: &Path,
+    is_scheduled: bool,
+) -> Controller {
+    let storage = Arc::new(storage::Storage::new(options.clone(), pki_dir.to_owned()));
+    let access = api.access();
+    api.add_report(Arc::new(metrics::BackupAges(access.registry().clone())));
+    access
+        .serve("volumes", Arc::new(endpoint::Endpoint { access: access.clone(), storage: storage.clone() }));
+    Controller::new(storage, if is_scheduled { DEFAULT_INTERVAL } else { Duration::ZERO })
+}

@@ -1,0 +1,85 @@
+//! The controller's access to the repositories.
+
+use std::{io, process::Stdio, time::Duration};
+
+use async_trait::async_trait;
+use client::{clock, volume_backups::Catalog};
+use tokio::io::AsyncReadExt as _;
+
+use super::{Error, storage::Storage};
+
+pub(super) const CATALOG: &str = "kontiki.json";
+/// restic renews its lock every five minutes, so an older one belongs to a dead process.
+const LOCK_SECONDS_MAX: i64 = 15 * 60;
+/// Backups of a volume wait while its repository is pruned.
+const PRUNE_TIMEOUT: Duration = Duration::from_secs(3600);
+/// How much of restic's error output is reported.
+const MESSAGE_BYTES_MAX: u64 = 900;
+
+/// The repositories in the backup location, by the names of their volumes.
+#[async_trait]
+pub trait Repositories: Send + Sync {
+    /// Reads a catalog. `None` means that the repository does not exist.
+    async fn catalog(&self, volume: &str) -> Result<Option<Catalog>, Error>;
+    /// Replaces a catalog atomically.
+    async fn set_catalog(&self, volume: &str, catalog: &Catalog) -> Result<(), Error>;
+    /// Lists the IDs of all snapshots, including those that are not in the catalog.
+    async fn snapshots(&self, volume: &str) -> Result<Vec<String>, Error>;
+    /// Deletes a snapshot, but not its data.
+    async fn forget(&self, volume: &str, snapshot: &str) -> Result<(), Error>;
+    /// Removes the locks of dead processes.
+    async fn unlock(&self, volume: &str) -> Result<(), Error>;
+    /// Deletes the data that no snapshot refers to.
+    async fn prune(&self, volume: &str) -> Result<(), Error>;
+}
+
+#[async_trait]
+impl Repositories for Storage {
+    async fn catalog(&self, volume: &str) -> Result<Option<Catalog>, Error> {
+        if let Some(json) = self.read(&format!("{volume}/{CATALOG}"), None).await? {
+            return Ok(Some(serde_json::from_slice(&json)?));
+        }
+        // A new catalog would expire all existing snapshots (invariant D2).
+        if self.snapshots(volume).await?.is_empty() { Ok(None) } else { Err(Error::NoCatalog) }
+    }
+
+    async fn set_catalog(&self, volume: &str, catalog: &Catalog) -> Result<(), Error> {
+        self.write(&format!("{volume}/{CATALOG}"), serde_json::to_vec_pretty(catalog)?.into()).await
+    }
+
+    async fn snapshots(&self, volume: &str) -> Result<Vec<String>, Error> {
+        Ok(self.list(&format!("{volume}/snapshots")).await?.into_iter().map(|entry| entry.name).collect())
+    }
+
+    async fn forget(&self, volume: &str, snapshot: &str) -> Result<(), Error> {
+        self.delete(&format!("{volume}/snapshots/{snapshot}")).await
+    }
+
+    async fn unlock(&self, volume: &str) -> Result<(), Error> {
+        for lock in self.list(&format!("{volume}/locks")).await? {
+            if clock::now().as_second() - lock.modified_s > LOCK_SECONDS_MAX {
+                self.delete(&format!("{volume}/locks/{}", lock.name)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn prune(&self, volume: &str) -> Result<(), Error> {
+        let mut command = self.restic(volume).await?;
+        command.arg("prune").stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
+        let mut message = Vec::new();
+        let run = async {
+            let mut child = command.spawn()?;
+            if let Some(mut output) = child.stderr.take() {
+                (&mut output).take(MESSAGE_BYTES_MAX).read_to_end(&mut message).await?;
+                tokio::io::copy(&mut output, &mut tokio::io::sink()).await?;
+            }
+            child.wait().await
+        };
+        let status = tokio::time::timeout(PRUNE_TIMEOUT, run).await.map_err(io::Error::from).flatten();
+        if status.map_err(Error::Restic)?.success() {
+            return Ok(());
+        }
+        Err(Error::Prune(String::from_utf8_lossy(&message).trim().to_owned()))
+    }
+}

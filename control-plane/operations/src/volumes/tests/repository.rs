@@ -1,0 +1,102 @@
+//! Access to a repository, and its retention.
+
+use std::collections::BTreeSet;
+
+use apiserver::endpoint::Call;
+use client::{
+    volume_backups::Backup,
+    volume_tasks::{Action, Mode, Phase, Spec, VolumeTask},
+};
+use sha2::{Digest as _, Sha256};
+
+use crate::{
+    backup::{Options, hex},
+    volumes::{
+        Error, Repositories as _,
+        endpoint::{
+            self,
+            Grant::{Append, Read},
+        },
+        plan::{DAY, expire},
+        storage::Storage,
+    },
+};
+
+#[test]
+fn only_an_unfinished_task_grants_access_and_only_to_its_node() {
+    let task = |action| {
+        VolumeTask::new("t".into(), Spec { node_name: "a".into(), volume: "w".into(), epoch: 0, action })
+    };
+    let grants = |task: &VolumeTask| {
+        [("a", "w"), ("a", "v"), ("b", "w")].map(|(node, name)| endpoint::grant(task, node, name))
+    };
+    let mut backup = task(Action::Backup { mode: Mode::Live });
+    assert_eq!(grants(&backup), [Some(Append), None, None]);
+    assert_eq!(grants(&task(super::restore("s"))), [None, Some(Read), None]);
+    assert_eq!(grants(&task(Action::Retire { keep: true })), [None; 3]);
+    backup.status.phase = Phase::Failed;
+    assert_eq!(grants(&backup), [None; 3]);
+}
+
+#[tokio::test]
+async fn a_node_can_neither_change_nor_delete_a_backup() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = Options { location: dir.path().display().to_string(), ..Options::default() };
+    let (storage, id) = (Storage::new(options, dir.path().to_owned()), hex(&Sha256::digest("good")));
+    for (grant, method, path, body, code) in [
+        (Append, "POST", "keys/ID", "good", 200),
+        (Append, "POST", "", "", 200),
+        (Append, "HEAD", "keys/ID", "", 404),
+        (Append, "POST", "config", "good", 200),
+        (Append, "POST", "config", "evil", 403),
+        (Append, "POST", "", "", 403),
+        (Append, "POST", "keys/ID", "good", 403),
+        (Read, "POST", "data/ID", "good", 403),
+        (Append, "POST", "data/ID", "good", 200),
+        (Append, "POST", "data/ID", "evil", 400),
+        (Append, "DELETE", "data/ID", "", 403),
+        (Append, "POST", "snapshots/ID", "good", 200),
+        (Append, "DELETE", "snapshots/ID", "", 403),
+        (Append, "DELETE", "locks/ID", "", 200),
+        (Append, "DELETE", "locks/../config", "", 404),
+        (Append, "POST", "kontiki.json", "{}", 404),
+        (Read, "GET", "data/ID", "", 200),
+        (Read, "GET", "../v/config", "", 404),
+    ] {
+        let call = Call {
+            caller: registry::Caller::new("node", &[]),
+            method: method.parse().unwrap(),
+            path: path.replace("ID", &id),
+            query: Default::default(),
+            headers: Default::default(),
+            extensions: Default::default(),
+            body: body.into(),
+        };
+        let result = endpoint::execute(&storage, grant, "v", &call.path, &call).await;
+        assert_eq!(result.map_or_else(|status| status.code, |_| 200), code, "{method} {path}");
+    }
+    for (range, expected) in [("bytes=1-2", "oo"), ("bytes=2-", "od")] {
+        let range = endpoint::parse_range(&range.parse().unwrap());
+        assert_eq!(
+            storage.read(&format!("v/data/{}/{id}", &id[..2]), range).await.unwrap().unwrap(),
+            expected
+        );
+    }
+    assert_eq!(storage.list("v/data").await.unwrap().len(), 1);
+    assert!(matches!(storage.catalog("v").await, Err(Error::NoCatalog)));
+}
+
+#[test]
+fn retention_thins_old_backups_and_keeps_pinned_ones() {
+    let at = |time: i64| Backup { snapshot: time.to_string(), time, bytes: 0 };
+    let (mut backups, pinned) = (Vec::new(), BTreeSet::from(["900".to_owned()]));
+    for time in (0..=10 * DAY).step_by(900) {
+        backups.push(at(time));
+        expire(&mut backups, &pinned, 3 * DAY);
+    }
+    assert_eq!(backups[..4], [900, 7 * DAY, 8 * DAY, 9 * DAY].map(at));
+    assert_eq!(backups.len(), 3 + 23 + 5);
+    backups.push(at(400 * DAY));
+    expire(&mut backups, &pinned, 3 * DAY);
+    assert!(backups.contains(&at(8 * DAY)), "one clock jump expires nothing");
+}
