@@ -113,7 +113,11 @@ impl Collector {
         let (prefix, is_done) = match order {
             Order::Grow { bytes } => (GROWN, !has_files || self.grow(name, bytes).await.map(|()| true)?),
             Order::Remove { claim_uid } => (REMOVED, !has_files || self.remove(name, claim_uid).await?),
-            Order::RecheckMissing => (MISSING, self.presence(name).await? == Presence::Absent),
+            Order::RecheckMissing => match self.presence(name).await {
+                // The volume was restored on another node.
+                Err(Error::Api(error)) if error.is(api::Reason::Forbidden) => (MISSING, true),
+                presence => (MISSING, presence? == Presence::Absent),
+            },
         };
         if is_done {
             local_volumes::annotate(&self.client, &self.node, prefix, name, None).await?;

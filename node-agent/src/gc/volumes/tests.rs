@@ -265,6 +265,10 @@ async fn only_a_complete_copy_with_the_current_epoch_is_mounted() {
     node.mount().await.unwrap();
     assert_eq!(fs::read_dir(node.path("volumes/v")).unwrap().count(), 2);
     assert_eq!(node.state(), Some(State::Held));
+
+    node.annotate(json!({EPOCH: "1"})).await;
+    assert!(matches!(node.mount().await, Err(Error::OtherEpoch { .. })));
+    assert_eq!(local_volumes::missing(&node.client.get("", "n").await.unwrap()).count(), 0);
 }
 
 #[tokio::test]

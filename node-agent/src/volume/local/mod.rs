@@ -83,8 +83,12 @@ pub(crate) async fn open(
     let opened =
         tokio::task::spawn_blocking(move || directory.open(&copy, cluster, machine, is_ephemeral)).await?;
 
-    let (name, is_missing) =
-        (refs::name(volume), matches!(opened, Err(Error::DataMissing { .. } | Error::OtherEpoch { .. })));
+    let name = refs::name(volume);
+    let is_missing = match &opened {
+        // The report can trigger a restore, which must not replace a copy that is newer than the cluster's state.
+        Err(Error::OtherEpoch { found, expected, .. }) => found < expected,
+        other => matches!(other, Err(Error::DataMissing { .. })),
+    };
     let is_reported = local_volumes::missing(&node).any(|missing| missing == name);
     let mut reported = Ok(());
     if is_missing != is_reported {
