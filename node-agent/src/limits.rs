@@ -195,6 +195,8 @@ pub const LOG_CHUNKS_MAX: usize = 16;
 pub const VOLUME_GC: Duration = Duration::from_secs(30);
 /// Concurrent backups, and separately concurrent moves and restores. Each restic process needs 100 MB or more. Further tasks wait.
 pub const VOLUME_TRANSFERS_MAX: usize = 2;
+/// Restores whose snapshot is remembered. For a forgotten one, the last pass of a move reads the whole staged copy.
+pub const STAGED_SNAPSHOTS_MAX: usize = 1024;
 /// Time between two updates of a volume task's status.
 pub const VOLUME_PROGRESS: Duration = Duration::from_secs(2);
 /// How often a task checks whether pods have released a volume. This adds to the downtime of a move.

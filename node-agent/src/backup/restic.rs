@@ -1,6 +1,7 @@
 //! Runs restic, [confined](crate::sys::confine) to one directory. A snapshot contains the volume as `/data`.
 
 use std::{
+    collections::BTreeMap,
     fs::{self, File},
     io::{self, Write as _},
     os::fd::AsRawFd as _,
@@ -13,6 +14,7 @@ use async_trait::async_trait;
 use client::volume_tasks::Mode;
 use futures::StreamExt as _;
 use jiff::Timestamp;
+use parking_lot::Mutex;
 use rustix::fs::{MemfdFlags, memfd_create};
 use serde::Deserialize;
 use tokio::{process::Command, time::Instant};
@@ -76,12 +78,14 @@ pub struct Restic {
     binary: PathBuf,
     dir: PathBuf,
     servers: Arc<dyn Servers>,
+    /// The snapshot that each recently restored directory equals.
+    restored: Mutex<BTreeMap<PathBuf, String>>,
 }
 
 impl Restic {
     /// Runs `binary`, which may be a name in `PATH`, and keeps its cache below `dir`.
     pub fn new(binary: PathBuf, dir: PathBuf, servers: Arc<dyn Servers>) -> Self {
-        Self { binary, dir, servers }
+        Self { binary, dir, servers, restored: Mutex::default() }
     }
 
     async fn open<'a>(&'a self, transfer: &'a Transfer) -> Result<Session<'a>, Error> {
@@ -122,22 +126,33 @@ impl Engine for Restic {
             return Err(Error::InvalidSnapshot(id.to_owned()));
         }
         let (session, path) = (self.open(transfer).await?, &transfer.path);
+        let previous = self.restored.lock().remove(path);
         let mut is_done = false;
         if session.version >= Version::INCREMENTAL
             && fs::read_dir(path).is_ok_and(|mut all| all.next().is_some())
         {
             // restic does not separate files that are no longer hard links, and fails if a directory has become a symbolic link.
             on_files("remove hard links", path, snapshot::remove_hard_links).await?;
-            is_done = session.restore(id).await.is_ok();
+            let trusts_times = match previous {
+                Some(previous) => session.mark_changes(&previous, id).await.is_ok(),
+                None => false,
+            };
+            is_done = session.restore(id, trusts_times).await.is_ok();
         }
         if !is_done {
             on_files("empty the staging directory", path, snapshot::clear).await?;
-            session.restore(id).await?;
+            session.restore(id, false).await?;
         }
         if session.version < Version::SPARSE {
             on_files("make files sparse", path, snapshot::punch_holes).await?;
         }
-        on_files("sync the restored data", path, snapshot::sync).await
+        on_files("sync the restored data", path, snapshot::sync).await?;
+        let mut restored = self.restored.lock();
+        if restored.len() >= limits::STAGED_SNAPSHOTS_MAX {
+            restored.clear();
+        }
+        restored.insert(path.clone(), id.to_owned());
+        Ok(())
     }
 }
 
@@ -167,7 +182,7 @@ impl Pass {
     }
 }
 
-/// The fields of restic's status, summary and error lines.
+/// The fields of restic's status, summary, change and error lines.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Message {
@@ -178,6 +193,8 @@ struct Message {
     total_bytes: u64,
     snapshot_id: Option<String>,
     message: Option<String>,
+    path: String,
+    modifier: String,
 }
 
 /// The commands of one transfer.
@@ -237,15 +254,35 @@ impl Session<'_> {
         serde_json::from_str(&output).map_err(|_| Error::Command { command: "restic snapshots", output })
     }
 
-    async fn restore(&self, id: &str) -> Result<(), Error> {
+    /// Changes the modification time of each file whose content differs between two snapshots, so that a restore can skip the others.
+    async fn mark_changes(&self, from: &str, to: &str) -> Result<(), Error> {
+        let mut command = self.command("diff", &self.transfer.path)?;
+        command.args([from, to, "--no-lock"]);
+        let changed = self.run("restic diff", command, 0).await?;
+        let mark = move |root: &Path| {
+            for name in changed.split_terminator('\0') {
+                // JSON cannot represent every file name.
+                let name =
+                    name.strip_prefix("/data/").filter(|name| !name.contains(char::REPLACEMENT_CHARACTER));
+                snapshot::mark_modified(root, name.ok_or(io::ErrorKind::InvalidFilename)?)?;
+            }
+            io::Result::Ok(())
+        };
+        on_files("mark changed files", &self.transfer.path, mark).await
+    }
+
+    /// Unless `trusts_times`, existing files are compared by content.
+    async fn restore(&self, id: &str, trusts_times: bool) -> Result<(), Error> {
         let mut command = self.command("restore", &self.transfer.path)?;
         command.args([id, "--no-lock", "--target=."]);
         if self.version >= Version::SPARSE {
             command.arg("--sparse");
         }
         if self.version >= Version::INCREMENTAL {
-            // Compares contents, because timestamps can miss a write.
-            command.args(["--overwrite=always", "--delete"]);
+            command.args([
+                if trusts_times { "--overwrite=if-changed" } else { "--overwrite=always" },
+                "--delete",
+            ]);
         }
         self.run("restic restore", command, 0).await.map(drop)
     }
@@ -267,7 +304,8 @@ impl Session<'_> {
             .map_err(Error::io("create restic's directory"))
     }
 
-    /// Runs a command, reports its progress, and returns its result line. `tolerated` is an exit code that also means success.
+    /// Runs a command, reports its progress, and returns its result line or the modified paths, each with a final NUL.
+    /// `tolerated` is an exit code that also means success.
     async fn run(&self, name: &'static str, mut command: Command, tolerated: i32) -> Result<String, Error> {
         let child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
         let mut child =
@@ -290,6 +328,11 @@ impl Session<'_> {
             let message: Message = serde_json::from_str(&line).unwrap_or_default();
             if message.snapshot_id.is_some() || line.starts_with('[') {
                 result = line;
+            } else if message.modifier.contains('M') {
+                result.extend([message.path.as_str(), "\0"]);
+                if result.len() > limits::BACKUP_LINE_BYTES_MAX {
+                    break false;
+                }
             } else if line.starts_with(r#"{"message_type":"s"#) {
                 let done = message.bytes_done.saturating_add(message.bytes_skipped);
                 if done != bytes_done {
@@ -302,6 +345,8 @@ impl Session<'_> {
                     && line.contains(", retrying after ")
                     && failing_since.get_or_insert_with(Instant::now).elapsed()
                         > limits::BACKUP_RETRY_TIMEOUT;
+                // It skips a directory that it cannot load, and still exits with 0.
+                let is_partial = name == "restic diff" && line.starts_with("error");
                 // The first line usually has the cause, and the last one the conclusion.
                 errors.truncate(1);
                 errors.push(
@@ -313,7 +358,7 @@ impl Session<'_> {
                         .take(limits::BACKUP_OUTPUT_CHARS_MAX)
                         .collect(),
                 );
-                if is_stuck {
+                if is_stuck || is_partial {
                     break false;
                 }
             }

@@ -64,6 +64,15 @@ pub(crate) fn touch_modified(path: &Path, since: Timestamp) -> io::Result<()> {
     })
 }
 
+/// Sets the modification time of a file below `root` to now, if it exists.
+pub(crate) fn mark_modified(root: &Path, file: &str) -> io::Result<()> {
+    let inside = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
+    match openat2(File::open(root)?, file, OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty(), inside) {
+        Err(Errno::NOENT) => Ok(()),
+        opened => File::from(opened?).set_modified(Timestamp::now().into()),
+    }
+}
+
 /// Whether `test` holds for the modification time and change time of the directory or of any entry below it.
 pub(crate) fn any(path: &Path, test: impl Fn(Timestamp, Timestamp) -> bool) -> io::Result<bool> {
     let mut is_found = false;
