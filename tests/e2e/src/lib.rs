@@ -34,6 +34,8 @@ mod scripts;
 mod test_clusters;
 #[cfg(test)]
 mod thin_binaries;
+#[cfg(test)]
+mod volume_backups;
 
 /// A path relative to `tests/e2e`. It is resolved at run time, because clones may share a build.
 #[cfg(test)]

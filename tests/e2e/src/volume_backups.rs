@@ -1,0 +1,90 @@
+//! A local volume is backed up, cloned, moved and recovered on two real nodes.
+
+use anyhow::{Result, ensure};
+use harness::{Cluster, Need, missing, process::output, wait_for};
+use serde_json::{Value, json};
+
+/// Counts in two files, of which `b` is never ahead or more than one line behind. Its last write follows SIGTERM.
+const WRITER: &str = "trap 'echo stopped >>log; exit' TERM; while :; do echo >>a; echo >>b; sleep 0.05; done";
+
+#[test]
+fn a_volume_is_backed_up_cloned_moved_and_recovered() -> Result<()> {
+    if missing(&[Need::Root, Need::Kubectl, Need::Program("restic")]) {
+        return Ok(());
+    }
+    let cluster = Cluster::up(1, 2)?;
+    let exec = |pod: &str, script: &str| {
+        wait_for("the pod runs", || cluster.kubectl(&["exec", pod, "--", "sh", "-c", script]))
+            .map(|text| text.split_whitespace().collect::<Vec<_>>().join(" "))
+    };
+    let node = || cluster.kubectl_line("get pod db-0 -o jsonpath={.spec.nodeName}");
+    cluster.apply(definition("VolumeSnapshot", "Namespaced"))?;
+    cluster.apply(definition("VolumeSnapshotContent", "Cluster"))?;
+    cluster.apply(stateful_set("db", WRITER, &Value::Null))?;
+    exec("db-0", "test -e b")?;
+    let (first, volume) =
+        (node()?, cluster.kubectl_line("get pvc data-db-0 -o jsonpath={.spec.volumeName}")?);
+
+    cluster.apply(json!({"apiVersion": "snapshot.storage.k8s.io/v1", "kind": "VolumeSnapshot",
+        "metadata": {"name": "one"}, "spec": {"source": {"persistentVolumeClaimName": "data-db-0"}}}))?;
+    cluster
+        .kubectl_line("wait volumesnapshot/one --for=jsonpath={.status.readyToUse}=true --timeout=120s")?;
+    assert_eq!(exec("db-0", "cat log")?, "pre post");
+    let source = json!({"apiGroup": "snapshot.storage.k8s.io", "kind": "VolumeSnapshot", "name": "one"});
+    cluster.apply(stateful_set("copy", "cp log /tmp/at-start; exec sleep 1000", &source))?;
+    let copied = exec("copy-0", "cat /tmp/at-start && echo $(($(wc -l <a) - $(wc -l <b)))")?;
+    ensure!(matches!(copied.as_str(), "pre 0" | "pre 1"), "{copied}");
+
+    cluster.kubectl(&["annotate", "pv", &volume, r#"volumes.kontiki.io/request={"verb":"Move"}"#])?;
+    let second = wait_for("the pod has moved", || {
+        let now = node()?;
+        ensure!(!now.is_empty() && now != first, "{}", cluster.kubectl_line("get pv,volumetasks -o yaml")?);
+        Ok(now)
+    })?;
+    assert_eq!(exec("db-0", "cat log; echo unsaved >>log")?, "pre post stopped");
+
+    // The pod keeps writing, as on a partitioned machine. The patch saves waiting for the node's Lease to expire.
+    cluster.kill(&second)?;
+    let status = json!({"status": {"conditions": [{"type": "Ready", "status": "Unknown"}]}}).to_string();
+    cluster.kubectl(&["patch", "node", &second, "--subresource=status", "-p", &status])?;
+    cluster.kubectl(&["taint", "node", &second, "node.kubernetes.io/out-of-service=:NoExecute"])?;
+    wait_for("the pod is back on the first node", || {
+        ensure!(node()? == first, "{}", cluster.kubectl_line("get pv,volumetasks -o yaml")?);
+        Ok(())
+    })?;
+    assert_eq!(exec("db-0", "cat log")?, "pre post stopped");
+
+    cluster.again()?;
+    wait_for("the returning node's copy is in the trash", || {
+        let mut grep = std::process::Command::new("sh");
+        let found = output(
+            grep.args(["-c", "grep -rl unsaved agents/*/data/agent/volumes"]).current_dir(cluster.data_dir()),
+        )?;
+        ensure!(found.contains(&format!(".trash/{volume}.epoch-")), "{found}");
+        Ok(())
+    })
+}
+
+fn definition(kind: &str, scope: &str) -> Value {
+    let plural = format!("{}s", kind.to_lowercase());
+    json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
+        "metadata": {"name": format!("{plural}.snapshot.storage.k8s.io"),
+            "annotations": {"api-approved.kubernetes.io": "unapproved, for a test"}},
+        "spec": {"group": "snapshot.storage.k8s.io", "scope": scope, "names": {"kind": kind, "plural": plural},
+            "versions": [{"name": "v1", "served": true, "storage": true, "subresources": {"status": {}},
+                "schema": {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}}}]}})
+}
+
+fn stateful_set(name: &str, script: &str, source: &Value) -> Value {
+    let hooks = json!({
+        "volumes.kontiki.io/pre-backup": r#"["sh", "-c", "echo pre >>log"]"#,
+        "volumes.kontiki.io/post-backup": r#"["sh", "-c", "echo post >>log"]"#,
+    });
+    let container = json!({"name": "main", "image": "docker.io/library/kontiki-hello:1", "command": ["sh", "-c", script],
+        "workingDir": "/data", "volumeMounts": [{"name": "data", "mountPath": "/data"}]});
+    let claim = json!({"metadata": {"name": "data", "annotations": {"volumes.kontiki.io/recovery": "automatic"}},
+        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}, "dataSource": source}});
+    json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": {"name": name}, "spec": {
+        "selector": {"matchLabels": {"app": name}}, "volumeClaimTemplates": [claim],
+        "template": {"metadata": {"labels": {"app": name}, "annotations": hooks}, "spec": {"containers": [container]}}}})
+}
