@@ -43,9 +43,11 @@ pub fn canonical(value: &Value) -> String {
 
 /// Iterates over a map in key order. Allocates only if the map is not sorted.
 pub fn sorted(map: &Map<String, Value>) -> impl Iterator<Item = (&String, &Value)> {
+    static PRESERVES_ORDER: LazyLock<bool> =
+        LazyLock::new(|| serde_json::json!({"b": 0, "a": 0}).to_string().starts_with("{\"b\""));
     let mut entries = map.iter();
     let mut reordered: Vec<(&String, &Value)> = Vec::new();
-    if !map.keys().is_sorted() {
+    if *PRESERVES_ORDER && !map.keys().is_sorted() {
         reordered.extend(entries.by_ref());
         reordered.sort_unstable_by_key(|entry| entry.0);
     }

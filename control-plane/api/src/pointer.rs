@@ -8,6 +8,9 @@ use serde_json::Value;
 pub trait Pointer {
     /// The same as [`Value::pointer`].
     fn at(&self, pointer: &str) -> Option<&Value>;
+
+    /// The same as [`Value::pointer_mut`].
+    fn at_mut(&mut self, pointer: &str) -> Option<&mut Value>;
 }
 
 impl Pointer for Value {
@@ -24,6 +27,17 @@ impl Pointer for Value {
             rest = tail;
         }
         rest.is_empty().then_some(value)
+    }
+
+    fn at_mut(&mut self, pointer: &str) -> Option<&mut Value> {
+        let Some(path) = pointer.strip_prefix('/') else { return pointer.is_empty().then_some(self) };
+        let end = path.bytes().position(|byte| matches!(byte, b'/' | b'~')).unwrap_or(path.len());
+        let (key, tail) = path.split_at(end);
+        if self.is_object() && !tail.starts_with('~') {
+            self.get_mut(key)?.at_mut(tail)
+        } else {
+            self.pointer_mut(pointer)
+        }
     }
 }
 
@@ -45,6 +59,7 @@ mod tests {
             ["", "/", "a", "/a", "/a/", "/a/b/0/c", "/a/b/00", "/a/x~1y/~0", "/a/x/y", "/n", "/n/m"]
         {
             assert_eq!(value.at(pointer), value.pointer(pointer), "{pointer}");
+            assert_eq!(value.clone().at_mut(pointer).as_deref(), value.pointer(pointer), "{pointer}");
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Small steps on JSON trees. None of them fails: what is not there is made, what is of the wrong type is left
 //! for the schema check to report.
 
+use api::pointer::Pointer as _;
 use serde_json::{Map, Value};
 
 /// The object below `path`, made where missing; `None` when something else is in the way.
@@ -64,5 +65,5 @@ fn find<'a>(root: &'a Value, path: &[&str]) -> Option<&'a Value> {
 
 /// The items of a list below an object, to be changed.
 pub(crate) fn items_mut<'a>(root: &'a mut Value, pointer: &str) -> impl Iterator<Item = &'a mut Value> {
-    root.pointer_mut(pointer).and_then(Value::as_array_mut).into_iter().flatten()
+    root.at_mut(pointer).and_then(Value::as_array_mut).into_iter().flatten()
 }

@@ -25,7 +25,7 @@ pub(super) fn apply(request: &Request<'_>, pod: &mut Value) {
             continue;
         }
         set_default(pod, &["spec", "tolerations"], json!([]));
-        if let Some(list) = pod.pointer_mut("/spec/tolerations").and_then(Value::as_array_mut) {
+        if let Some(list) = pod.at_mut("/spec/tolerations").and_then(Value::as_array_mut) {
             let seconds = request.server_options().default_toleration_s;
             list.push(json!({"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": seconds}));
         }

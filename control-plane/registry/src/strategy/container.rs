@@ -1,5 +1,6 @@
 //! Defaults of one container.
 
+use api::pointer::Pointer as _;
 use serde_json::{Value, json};
 
 use super::{
@@ -16,13 +17,13 @@ pub(super) fn defaults(container: &mut Value) {
     set_default(container, &["terminationMessagePolicy"], "File");
     set_default(container, &["resources"], json!({}));
     for half in ["/resources/limits", "/resources/requests"] {
-        round_up(container.pointer_mut(half));
+        round_up(container.at_mut(half));
     }
     for exposed in items_mut(container, "/ports") {
         set_default(exposed, &["protocol"], "TCP");
     }
     for variable in items_mut(container, "/env") {
-        if let Some(source) = variable.pointer_mut("/valueFrom/fieldRef") {
+        if let Some(source) = variable.at_mut("/valueFrom/fieldRef") {
             set_default(source, &["apiVersion"], "v1");
         }
     }
@@ -32,7 +33,7 @@ pub(super) fn defaults(container: &mut Value) {
         }
     }
     for hook in ["/lifecycle/postStart/httpGet", "/lifecycle/preStop/httpGet"] {
-        if let Some(get) = container.pointer_mut(hook) {
+        if let Some(get) = container.at_mut(hook) {
             http_defaults(get);
         }
     }
@@ -68,7 +69,7 @@ fn http_defaults(get: &mut Value) {
 
 /// A limit without a request is the request, too.
 fn requests_from_limits(container: &mut Value) {
-    let Some(limits) = container.pointer("/resources/limits").and_then(Value::as_object).cloned() else {
+    let Some(limits) = container.at("/resources/limits").and_then(Value::as_object).cloned() else {
         return;
     };
     let Some(requests) = object_at(container, &["resources", "requests"]) else { return };

@@ -343,7 +343,7 @@ pub(crate) fn set_condition(object: &mut Value, kind: &str, status: &str, now: &
         into.extend(more);
     }
     set_default(object, &["status", "conditions"], json!([]));
-    let Some(conditions) = object.pointer_mut("/status/conditions").and_then(Value::as_array_mut) else {
+    let Some(conditions) = object.at_mut("/status/conditions").and_then(Value::as_array_mut) else {
         return;
     };
     match conditions.iter_mut().find(|c| text(c, "/type") == kind) {

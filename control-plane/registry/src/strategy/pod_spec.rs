@@ -1,6 +1,9 @@
 //! Defaults of a pod's spec, wherever it is: in a pod or in a template.
 
-use api::quota::{Basis, Half, pod_total};
+use api::{
+    pointer::Pointer as _,
+    quota::{Basis, Half, pod_total},
+};
 use serde_json::{Value, json};
 
 use super::{
@@ -31,7 +34,7 @@ pub(crate) fn defaults(spec: &mut Value) {
         items_mut(spec, &format!("/{list}")).for_each(container::defaults);
     }
     for amounts in ["/overhead", "/resources/limits", "/resources/requests"] {
-        round_up(spec.pointer_mut(amounts));
+        round_up(spec.at_mut(amounts));
     }
     items_mut(spec, "/volumes").for_each(volume_defaults);
 }

@@ -132,7 +132,7 @@ pub(crate) fn qualified_name(path: &str, key: &str, causes: &mut Vec<Cause>) {
 
 /// Everything about metadata that holds for every kind. `is_kube`: finalizers must name their domain, but for a few old ones.
 pub(crate) fn metadata(rule: NameRule, is_kube: bool, object: &Value, causes: &mut Vec<Cause>) {
-    let at = |field: &str| object.at(&format!("/metadata/{field}"));
+    let at = |field: &str| object["metadata"].get(field);
     let name = text(object, "/metadata/name");
     let prefix = text(object, "/metadata/generateName");
     for fault in if prefix.is_empty() { Vec::new() } else { prefix_faults(rule, prefix) } {

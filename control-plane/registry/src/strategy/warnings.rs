@@ -90,7 +90,7 @@ pub(super) fn of_pod(at: &str, pod: &Value) -> Vec<String> {
     fractions(&format!("{at}spec.overhead"), pod.at("/spec/overhead"), &mut said);
     for (path, container) in containers(at, pod) {
         for kind in ["limits", "requests"] {
-            let amounts = container.at(&format!("/resources/{kind}"));
+            let amounts = container["resources"].get(kind);
             fractions(&format!("{path}.resources.{kind}"), amounts, &mut said);
         }
         variables(&path, container, &mut said);
@@ -155,19 +155,22 @@ fn overlaps(volume: &Value, said: &mut Vec<String>) {
     let is_projected = volume.get("projected").is_some();
     let own = (!is_projected).then_some(volume);
     // Paths end with a slash here, so those below a path follow it directly.
-    let mut seen: BTreeMap<String, String> = BTreeMap::new();
+    let mut seen: BTreeMap<String, (&str, FileSource<'_>)> = BTreeMap::new();
+    let show = |(file, origin): (&str, FileSource<'_>)| {
+        if is_projected { format!("{file:?} ({origin})") } else { format!("{file:?}") }
+    };
     for source in own.into_iter().chain(items(volume.at("/projected/sources"))) {
         if source.as_object().is_some_and(serde_json::Map::is_empty) {
             said.push(format!("volume {name:?} (Projected) has no sources provided"));
         }
         for (kind, of) in entries(Some(source)) {
             let origin = match kind.as_str() {
-                "configMap" => format!("ConfigMap {:?}", text(of, "/name")),
+                "configMap" => FileSource("ConfigMap", Some(text(of, "/name"))),
                 "secret" => {
-                    format!("Secret {:?}", text(of, if is_projected { "/name" } else { "/secretName" }))
+                    FileSource("Secret", Some(text(of, if is_projected { "/name" } else { "/secretName" })))
                 }
-                "downwardAPI" => "DownwardAPI".to_owned(),
-                "serviceAccountToken" => "ServiceAccountToken".to_owned(),
+                "downwardAPI" => FileSource("DownwardAPI", None),
+                "serviceAccountToken" => FileSource("ServiceAccountToken", None),
                 _ => continue,
             };
             let is_short = |name: &str| name.len() <= crate::limits::REPEATED_NAME_BYTES_MAX;
@@ -177,18 +180,29 @@ fn overlaps(volume: &Value, said: &mut Vec<String>) {
             let files = items(of.get("items")).chain([of]).filter_map(|item| item["path"].as_str());
             for file in files.filter(|file| is_short(file)) {
                 let file = file.trim_end_matches('/');
-                let key = format!("{file}/");
-                let shown = if is_projected { format!("{file:?} ({origin})") } else { format!("{file:?}") };
+                let key = [file, "/"].concat();
                 let below = seen.range(key.clone()..).next().filter(|(other, _)| other.starts_with(&key));
                 let above =
                     seen.range(..key.clone()).next_back().filter(|(other, _)| key.starts_with(*other));
                 if let Some((_, other)) = below.or(above) {
-                    let kind = if is_projected { "Projected" } else { &origin };
+                    let kind = if is_projected { "Projected".to_owned() } else { origin.to_string() };
+                    let (shown, other) = (show((file, origin)), show(*other));
                     said.push(format!("volume {name:?} ({kind}): overlapping paths: {shown} with {other}"));
                 }
-                seen.insert(key, shown);
+                seen.insert(key, (file, origin));
             }
         }
+    }
+}
+
+/// The kind and the name of the source of a file in a volume.
+#[derive(Clone, Copy)]
+struct FileSource<'a>(&'static str, Option<&'a str>);
+
+impl std::fmt::Display for FileSource<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(self.0)?;
+        self.1.map_or(Ok(()), |name| write!(f, " {name:?}"))
     }
 }
 
@@ -249,7 +263,7 @@ fn expressions(path: &str, term: &Value, said: &mut Vec<String>) {
 /// Items of a list that have the same key: a patch would take them for one.
 fn duplicates(pod: &Value, list: &str, key: &str, at: &str, said: &mut Vec<String>) {
     let mut seen = HashSet::new();
-    for (index, item) in items(pod.at(&format!("/spec/{list}"))).enumerate() {
+    for (index, item) in items(pod["spec"].get(list)).enumerate() {
         let value = item.get(key).and_then(Value::as_str).unwrap_or_default();
         if !seen.insert(value) {
             said.push(format!("{at}spec.{list}[{index}].{key}: duplicate {key} {value:?}"));
@@ -273,7 +287,7 @@ fn fractions(path: &str, amounts: Option<&Value>, said: &mut Vec<String>) {
 
 /// A variable that is defined twice, unless the second builds on the first.
 fn variables(path: &str, container: &Value, said: &mut Vec<String>) {
-    let mut seen = HashSet::new();
+    let mut seen = HashSet::with_capacity(items(container.get("env")).count());
     for (index, variable) in items(container.get("env")).enumerate() {
         let name = text(variable, "/name");
         if seen.insert(name) {

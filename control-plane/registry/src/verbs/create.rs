@@ -76,9 +76,14 @@ pub(super) async fn create_object(
         1
     };
     let mut collisions = 0;
+    // Retries are rare, and text is much cheaper to keep than a copy of the tree.
+    let for_retry =
+        if attempts > 1 { serde_json::to_vec(&object).map_err(Status::internal)? } else { Vec::new() };
     for attempt in 0..attempts {
-        let last = attempt + 1 == attempts;
-        let mut draft = if last { std::mem::take(&mut object) } else { object.clone() };
+        let mut draft: Value = match attempt {
+            0 => object.take(),
+            _ => serde_json::from_slice(&for_retry).map_err(Status::internal)?,
+        };
         let name = prefix.as_deref().unwrap_or_else(|| meta::name(&draft)).to_owned();
         let target = Target { name, ..target.clone() };
         let said = Warnings::default();

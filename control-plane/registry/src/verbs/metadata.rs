@@ -66,8 +66,7 @@ pub(super) fn keep_identity(before: &Value, after: &mut Value) {
 
 /// Keeps the first of equal owner references. Answers a warning if there were others.
 pub(super) fn drop_repeated_owners(object: &mut Value) -> Option<String> {
-    let owners =
-        object.pointer_mut("/metadata/ownerReferences")?.as_array_mut().filter(|all| all.len() > 1)?;
+    let owners = object.at_mut("/metadata/ownerReferences")?.as_array_mut().filter(|all| all.len() > 1)?;
     let (mut seen, mut repeated) = (std::collections::BTreeSet::new(), Vec::new());
     owners.retain(|owner| {
         let is_first = seen.insert(owner.to_string());

@@ -6,7 +6,7 @@
 mod checks;
 mod table;
 
-use std::{collections::HashMap, fmt::Write as _, sync::LazyLock};
+use std::{collections::BTreeMap, fmt::Write as _, sync::LazyLock};
 
 use api::{
     GroupVersionKind,
@@ -43,7 +43,7 @@ const fn whole(check: Check) -> Rule {
     optional("", check)
 }
 
-static RULES: LazyLock<HashMap<u32, &'static [Rule]>> = LazyLock::new(|| {
+static RULES: LazyLock<BTreeMap<u32, &'static [Rule]>> = LazyLock::new(|| {
     let rows =
         table::TYPES.iter().flat_map(|(names, rules)| names.split(' ').map(move |name| (name, *rules)));
     rows.filter_map(|(name, rules)| Some((type_named(name)?.0, rules))).collect()

@@ -29,14 +29,14 @@ const EXIT_CODES_MAX: usize = 255;
 
 /// Checks all containers.
 pub(super) fn validate(path: &str, pod: &Pod<'_>, causes: &mut Vec<Cause>) {
-    let list = format!("{path}.containers");
+    let list = subpath!(path, ".containers");
     let containers = || items(pod.spec.get("containers"));
     if containers().next().is_none() {
         causes.push(Cause::required(list.as_str(), ""));
     }
     let mut names = BTreeSet::new();
     for (at, container) in containers().enumerate() {
-        let path = format!("{list}[{at}]");
+        let path = subpath!(list, "[{at}]");
         common(&path, container, pod, causes);
         unique(&path, container, &mut names, causes);
         handler::lifecycle(&path, container, pod, causes);
@@ -44,9 +44,9 @@ pub(super) fn validate(path: &str, pod: &Pod<'_>, causes: &mut Vec<Cause>) {
         restart(&path, container, causes);
     }
     host_ports(&list, containers(), causes);
-    let list = format!("{path}.initContainers");
+    let list = subpath!(path, ".initContainers");
     for (at, container) in items(pod.spec.get("initContainers")).enumerate() {
-        let path = format!("{list}[{at}]");
+        let path = subpath!(list, "[{at}]");
         common(&path, container, pod, causes);
         restart(&path, container, causes);
         unique(&path, container, &mut names, causes);
@@ -55,7 +55,7 @@ pub(super) fn validate(path: &str, pod: &Pod<'_>, causes: &mut Vec<Cause>) {
     }
     let others = names.clone();
     for (at, container) in items(pod.spec.get("ephemeralContainers")).enumerate() {
-        let path = format!("{path}.ephemeralContainers[{at}]");
+        let path = subpath!(path, ".ephemeralContainers[{at}]");
         common(&path, container, pod, causes);
         trimmed(&path, container, causes);
         unique(&path, container, &mut names, causes);
@@ -71,7 +71,7 @@ fn unique<'a>(path: &str, container: &'a Value, names: &mut BTreeSet<&'a str>, c
 }
 
 fn common(path: &str, container: &Value, pod: &Pod<'_>, causes: &mut Vec<Cause>) {
-    let at = |field: &str| format!("{path}.{field}");
+    let at = |field: &str| subpath!(path, ".{field}");
     dns_label(&at("name"), container.get("name").unwrap_or(&Value::Null), causes);
     if text(container, "/image").is_empty() {
         causes.push(Cause::required(at("image"), ""));
@@ -92,21 +92,21 @@ fn common(path: &str, container: &Value, pod: &Pod<'_>, causes: &mut Vec<Cause>)
 fn ports(path: &str, container: &Value, causes: &mut Vec<Cause>) {
     let mut names = BTreeSet::new();
     for (at, exposed) in items(container.get("ports")).enumerate() {
-        let (path, before) = (format!("{path}[{at}]"), causes.len());
+        let (path, before) = (subpath!(path, "[{at}]"), causes.len());
         if let Some(name) = exposed.get("name").filter(|name| name.as_str().is_some_and(|n| !n.is_empty())) {
-            port_name(&format!("{path}.name"), name, causes);
+            port_name(&subpath!(path, ".name"), name, causes);
             if causes.len() == before && !names.insert(name.as_str()) {
                 causes.push(Cause::duplicate(format!("{path}.name"), name));
             }
         }
         match exposed.get("containerPort").filter(|port| port.as_i64() != Some(0)) {
             None => causes.push(Cause::required(format!("{path}.containerPort"), "")),
-            number => rules::port(&format!("{path}.containerPort"), number, causes),
+            number => rules::port(&subpath!(path, ".containerPort"), number, causes),
         }
         if let Some(number) = exposed.get("hostPort").filter(|port| port.as_i64() != Some(0)) {
-            rules::port(&format!("{path}.hostPort"), Some(number), causes);
+            rules::port(&subpath!(path, ".hostPort"), Some(number), causes);
         }
-        one_of(&format!("{path}.protocol"), exposed.get("protocol"), &["SCTP", "TCP", "UDP"], causes);
+        one_of(&subpath!(path, ".protocol"), exposed.get("protocol"), &["SCTP", "TCP", "UDP"], causes);
     }
 }
 
@@ -150,7 +150,7 @@ fn mounts(path: &str, container: &Value, pod: &Pod<'_>, causes: &mut Vec<Cause>)
     let mut targets = BTreeSet::new();
     let devices = || items(container.get("volumeDevices"));
     for (at, mount) in items(container.get("volumeMounts")).enumerate() {
-        let of = |field: &str| format!("{path}[{at}].{field}");
+        let of = |field: &str| subpath!(path, "[{at}].{field}");
         let (name, target) = (text(mount, "/name"), text(mount, "/mountPath"));
         if name.is_empty() {
             causes.push(Cause::required(of("name"), ""));
@@ -174,18 +174,18 @@ fn mounts(path: &str, container: &Value, pod: &Pod<'_>, causes: &mut Vec<Cause>)
         }
         // Upstream names the list here, and not the mount.
         let (sub, expression) = (text(mount, "/subPath"), text(mount, "/subPathExpr"));
-        descending(&format!("{path}.subPath"), sub, causes);
+        descending(&subpath!(path, ".subPath"), sub, causes);
         if !expression.is_empty() && !sub.is_empty() {
             let why = "subPathExpr and subPath are mutually exclusive";
             causes.push(Cause::invalid(of("subPathExpr"), &expression.into(), why));
         }
-        descending(&format!("{path}.subPathExpr"), expression, causes);
+        descending(&subpath!(path, ".subPathExpr"), expression, causes);
         propagation(path, container, mount, causes);
     }
 }
 
 fn propagation(path: &str, container: &Value, mount: &Value, causes: &mut Vec<Cause>) {
-    let at = format!("{path}.mountPropagation");
+    let at = subpath!(path, ".mountPropagation");
     let wanted = text(mount, "/mountPropagation");
     one_of(&at, mount.get("mountPropagation"), &["Bidirectional", "HostToContainer", "None"], causes);
     let is_privileged = container.at("/securityContext/privileged") == Some(&Value::Bool(true));
@@ -193,7 +193,7 @@ fn propagation(path: &str, container: &Value, mount: &Value, causes: &mut Vec<Ca
         let why = "Bidirectional mount propagation is available only to privileged containers";
         causes.push(Cause::forbidden(at, why));
     }
-    let at = format!("{path}.recursiveReadOnly");
+    let at = subpath!(path, ".recursiveReadOnly");
     let recursive = mount.get("recursiveReadOnly");
     one_of(&at, recursive, &["Disabled", "Enabled", "IfPossible"], causes);
     if !matches!(text(mount, "/recursiveReadOnly"), "Enabled" | "IfPossible") {
@@ -211,7 +211,7 @@ fn propagation(path: &str, container: &Value, mount: &Value, causes: &mut Vec<Ca
 fn devices(path: &str, container: &Value, pod: &Pod<'_>, causes: &mut Vec<Cause>) {
     let (mut names, mut paths) = (BTreeSet::new(), BTreeSet::new());
     for (at, device) in items(container.get("volumeDevices")).enumerate() {
-        let of = |field: &str| format!("{path}[{at}].{field}");
+        let of = |field: &str| subpath!(path, "[{at}].{field}");
         let (name, target) = (text(device, "/name"), text(device, "/devicePath"));
         let mut invalid = |field: &str, shown: &str, why: &str| {
             causes.push(Cause::invalid(of(field), &shown.into(), why));
@@ -276,7 +276,7 @@ fn resize(path: &str, container: &Value, pod: &Pod<'_>, causes: &mut Vec<Cause>)
 /// When a container restarts, if not as the pod says.
 fn restart(path: &str, container: &Value, causes: &mut Vec<Cause>) {
     let (policy, all) = (container.get("restartPolicy"), container.get("restartPolicyRules"));
-    let at = format!("{path}.restartPolicy");
+    let at = subpath!(path, ".restartPolicy");
     let count = items(all).count();
     if policy.is_none() && count > 0 {
         causes.push(Cause::required(at, "must specify restartPolicy when restart rules are used"));
@@ -287,13 +287,13 @@ fn restart(path: &str, container: &Value, causes: &mut Vec<Cause>) {
         causes.push(Cause::too_many(format!("{path}.restartPolicyRules"), count, RULES_MAX));
     }
     for (at, rule) in items(all).enumerate() {
-        let path = format!("{path}.restartPolicyRules[{at}]");
-        one_of(&format!("{path}.action"), rule.get("action"), &["Restart", "RestartAllContainers"], causes);
+        let path = subpath!(path, ".restartPolicyRules[{at}]");
+        one_of(&subpath!(path, ".action"), rule.get("action"), &["Restart", "RestartAllContainers"], causes);
         let Some(codes) = rule.get("exitCodes") else {
             causes.push(Cause::required(format!("{path}.exitCodes"), "must be specified"));
             continue;
         };
-        one_of(&format!("{path}.exitCodes.operator"), codes.get("operator"), &["In", "NotIn"], causes);
+        one_of(&subpath!(path, ".exitCodes.operator"), codes.get("operator"), &["In", "NotIn"], causes);
         let count = items(codes.get("values")).count();
         if count > EXIT_CODES_MAX {
             causes.push(Cause::too_many(format!("{path}.exitCodes.values"), count, EXIT_CODES_MAX));
@@ -317,7 +317,7 @@ fn initial(path: &str, container: &Value, pod: &Pod<'_>, causes: &mut Vec<Cause>
     for (at, policy) in items(container.get("resizePolicy")).enumerate() {
         if text(policy, "/restartPolicy") == "RestartContainer" {
             let why = "must not be set to 'RestartContainer' for non-sidecar initContainers";
-            let path = format!("{path}.resizePolicy[{at}].restartPolicy");
+            let path = subpath!(path, ".resizePolicy[{at}].restartPolicy");
             causes.push(Cause::invalid(path, &policy["restartPolicy"], why));
         }
     }

@@ -44,26 +44,26 @@ const DIVISORS: [&str; 13] =
 /// `env` and `envFrom` of a container.
 pub(super) fn validate(path: &str, container: &Value, causes: &mut Vec<Cause>) {
     for (at, variable) in items(container.get("env")).enumerate() {
-        let path = format!("{path}.env[{at}]");
+        let path = subpath!(path, ".env[{at}]");
         match text(variable, "/name") {
             "" => causes.push(Cause::required(format!("{path}.name"), "")),
-            name => name_of(&format!("{path}.name"), name, causes),
+            name => name_of(&subpath!(path, ".name"), name, causes),
         }
         if let Some(from) = variable.get("valueFrom").filter(|from| from.is_object()) {
-            source(&format!("{path}.valueFrom"), text(variable, "/value"), from, causes);
+            source(&subpath!(path, ".valueFrom"), text(variable, "/value"), from, causes);
         }
     }
-    let list = format!("{path}.envFrom");
+    let list = subpath!(path, ".envFrom");
     for (at, from) in items(container.get("envFrom")).enumerate() {
-        let path = format!("{list}[{at}]");
+        let path = subpath!(list, "[{at}]");
         let prefix = text(from, "/prefix");
         if !prefix.is_empty() {
-            name_of(&format!("{path}.prefix"), prefix, causes);
+            name_of(&subpath!(path, ".prefix"), prefix, causes);
         }
         let sources = ["configMapRef", "secretRef"].into_iter().filter(|kind| from.get(*kind).is_some());
         let sources: Vec<&str> = sources.collect();
         for kind in &sources {
-            let path = format!("{path}.{kind}.name");
+            let path = subpath!(path, ".{kind}.name");
             match text(&from[*kind], "/name") {
                 "" => causes.push(Cause::required(path, "")),
                 name => object_name(&path, name, causes),
@@ -96,14 +96,14 @@ fn source(path: &str, value: &str, from: &Value, causes: &mut Vec<Cause>) {
     for kind in ["fieldRef", "resourceFieldRef", "configMapKeyRef", "secretKeyRef", "fileKeyRef"] {
         let Some(of) = from.get(kind) else { continue };
         count += 1;
-        let path = format!("{path}.{kind}");
+        let path = subpath!(path, ".{kind}");
         match kind {
             "fieldRef" => field(&path, of, Reference::Variable, causes),
             "resourceFieldRef" => resource(&path, of, Reference::Variable, causes),
             "fileKeyRef" => file_key(&path, of, causes),
             _ => {
-                object_name(&format!("{path}.name"), text(of, "/name"), causes);
-                rules::config_key(&format!("{path}.key"), text(of, "/key"), causes);
+                object_name(&subpath!(path, ".name"), text(of, "/name"), causes);
+                rules::config_key(&subpath!(path, ".key"), text(of, "/key"), causes);
             }
         }
     }
@@ -121,12 +121,12 @@ fn source(path: &str, value: &str, from: &Value, causes: &mut Vec<Cause>) {
 fn file_key(path: &str, of: &Value, causes: &mut Vec<Cause>) {
     match text(of, "/key") {
         "" => causes.push(Cause::required(format!("{path}.key"), "")),
-        key => name_of(&format!("{path}.key"), key, causes),
+        key => name_of(&subpath!(path, ".key"), key, causes),
     }
-    dns_label(&format!("{path}.volumeName"), of.get("volumeName").unwrap_or(&Value::Null), causes);
+    dns_label(&subpath!(path, ".volumeName"), of.get("volumeName").unwrap_or(&Value::Null), causes);
     match text(of, "/path") {
         "" => causes.push(Cause::required(format!("{path}.path"), "")),
-        target => no_steps_back(&format!("{path}.path"), target, causes),
+        target => no_steps_back(&subpath!(path, ".path"), target, causes),
     }
 }
 
@@ -135,7 +135,7 @@ pub(super) fn file_volumes(path: &str, pod: &Pod<'_>, causes: &mut Vec<Cause>) {
     for (path, container) in pod.containers(path) {
         for (at, variable) in items(container.get("env")).enumerate() {
             let Some(name) = variable.at("/valueFrom/fileKeyRef/volumeName") else { continue };
-            let path = format!("{path}.env[{at}].valueFrom.fileKeyRef.volumeName");
+            let path = subpath!(path, ".env[{at}].valueFrom.fileKeyRef.volumeName");
             match items(pod.spec.get("volumes")).find(|volume| volume.get("name") == Some(name)) {
                 None => causes.push(Cause::not_found(path, name)),
                 Some(volume) if volume.get("emptyDir").is_none() => {
@@ -150,7 +150,7 @@ pub(super) fn file_volumes(path: &str, pod: &Pod<'_>, causes: &mut Vec<Cause>) {
 /// A field of the pod.
 pub(super) fn field(path: &str, of: &Value, read: Reference, causes: &mut Vec<Cause>) {
     let name = text(of, "/fieldPath");
-    let at = format!("{path}.fieldPath");
+    let at = subpath!(path, ".fieldPath");
     if text(of, "/apiVersion").is_empty() {
         return causes.push(Cause::required(format!("{path}.apiVersion"), ""));
     }

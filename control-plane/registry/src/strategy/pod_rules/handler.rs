@@ -15,15 +15,15 @@ const WINDOWS_SIGNALS: [&str; 2] = ["SIGKILL", "SIGTERM"];
 pub(super) fn probes(path: &str, container: &Value, pod: &Pod<'_>, causes: &mut Vec<Cause>) {
     for kind in ["livenessProbe", "readinessProbe", "startupProbe"] {
         let Some(probe) = container.get(kind).filter(|probe| probe.is_object()) else { continue };
-        let path = format!("{path}.{kind}");
+        let path = subpath!(path, ".{kind}");
         handler(&path, probe, pod, causes);
         for field in
             ["initialDelaySeconds", "timeoutSeconds", "periodSeconds", "successThreshold", "failureThreshold"]
         {
-            non_negative(&format!("{path}.{field}"), probe.get(field), causes);
+            non_negative(&subpath!(path, ".{field}"), probe.get(field), causes);
         }
         let grace = probe.get("terminationGracePeriodSeconds");
-        let at = format!("{path}.terminationGracePeriodSeconds");
+        let at = subpath!(path, ".terminationGracePeriodSeconds");
         if let Some(grace) = grace.filter(|grace| grace.as_i64().is_some_and(|seconds| seconds <= 0)) {
             causes.push(Cause::invalid(at.as_str(), grace, "must be greater than 0"));
         }
@@ -32,7 +32,7 @@ pub(super) fn probes(path: &str, container: &Value, pod: &Pod<'_>, causes: &mut 
                 causes.push(Cause::invalid(at, grace, "must not be set for readinessProbes"));
             }
         } else if probe.get("successThreshold").is_some_and(|n| n.as_i64() != Some(1)) {
-            let at = format!("{path}.successThreshold");
+            let at = subpath!(path, ".successThreshold");
             causes.push(Cause::invalid(at, &probe["successThreshold"], "must be 1"));
         }
     }
@@ -43,14 +43,14 @@ pub(super) fn lifecycle(path: &str, container: &Value, pod: &Pod<'_>, causes: &m
     let Some(lifecycle) = container.get("lifecycle").filter(|lifecycle| lifecycle.is_object()) else {
         return;
     };
-    let path = format!("{path}.lifecycle");
+    let path = subpath!(path, ".lifecycle");
     for hook in ["postStart", "preStop"] {
         if let Some(of) = lifecycle.get(hook) {
-            handler(&format!("{path}.{hook}"), of, pod, causes);
+            handler(&subpath!(path, ".{hook}"), of, pod, causes);
         }
     }
     let Some(signal) = lifecycle.get("stopSignal") else { return };
-    let path = format!("{path}.stopSignal");
+    let path = subpath!(path, ".stopSignal");
     match pod.text("/os/name") {
         "" => {
             let why = "may not be set for containers with empty `spec.os.name`";
@@ -67,7 +67,7 @@ fn handler(path: &str, of: &Value, pod: &Pod<'_>, causes: &mut Vec<Cause>) {
     let Some(kind) = present.next() else {
         return causes.push(Cause::required(path, "must specify a handler type"));
     };
-    let (at, how) = (format!("{path}.{kind}"), &of[kind]);
+    let (at, how) = (subpath!(path, ".{kind}"), &of[kind]);
     let port = || how.get("port").unwrap_or(&Value::Null);
     match kind {
         "exec" if items(how.get("command")).next().is_none() => {
@@ -77,8 +77,8 @@ fn handler(path: &str, of: &Value, pod: &Pod<'_>, causes: &mut Vec<Cause>) {
             if text(how, "/path").is_empty() {
                 causes.push(Cause::required(format!("{at}.path"), ""));
             }
-            number_or_name(&format!("{at}.port"), port(), causes);
-            one_of(&format!("{at}.scheme"), how.get("scheme"), &["HTTP", "HTTPS"], causes);
+            number_or_name(&subpath!(at, ".port"), port(), causes);
+            one_of(&subpath!(at, ".scheme"), how.get("scheme"), &["HTTP", "HTTPS"], causes);
             for name in items(how.get("httpHeaders")).map(|header| text(header, "/name")) {
                 if name.is_empty() || !name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-') {
                     let why = "a valid HTTP header must consist of alphanumeric characters or '-' (e.g. 'X-Header-Name', regex used for validation is '[-A-Za-z0-9]+')";
@@ -86,8 +86,8 @@ fn handler(path: &str, of: &Value, pod: &Pod<'_>, causes: &mut Vec<Cause>) {
                 }
             }
         }
-        "tcpSocket" => number_or_name(&format!("{at}.port"), port(), causes),
-        "grpc" => rules::port(&format!("{at}.port"), how.get("port"), causes),
+        "tcpSocket" => number_or_name(&subpath!(at, ".port"), port(), causes),
+        "grpc" => rules::port(&subpath!(at, ".port"), how.get("port"), causes),
         "sleep" => {
             let seconds = how.get("seconds").and_then(Value::as_i64).unwrap_or(0);
             if let Some(grace_s) = pod.grace_s().filter(|grace_s| seconds < 0 || seconds > *grace_s) {

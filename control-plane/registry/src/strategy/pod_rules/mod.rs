@@ -4,6 +4,13 @@
 //!
 //! Rules, their order and their words are those of `pkg/apis/core/validation` (v1.36). Rules about single fields are in `fields`.
 
+/// Formats the path of a field below `parent`. An empty path stays empty and costs nothing; see [`check`].
+macro_rules! subpath {
+    ($parent:ident, $rest:literal) => {
+        if $parent.is_empty() { String::new() } else { format!("{}{}", $parent, format_args!($rest)) }
+    };
+}
+
 pub(super) mod annotations;
 mod container;
 mod environment;
@@ -65,7 +72,7 @@ impl<'a> Pod<'a> {
 /// All containers of the spec at `path`, with their paths.
 pub(super) fn containers<'a>(path: &str, spec: &'a Value) -> impl Iterator<Item = (String, &'a Value)> {
     super::pod_spec::CONTAINERS.into_iter().flat_map(move |list| {
-        items(spec.get(list)).enumerate().map(move |(at, one)| (format!("{path}.{list}[{at}]"), one))
+        items(spec.get(list)).enumerate().map(move |(at, one)| (subpath!(path, ".{list}[{at}]"), one))
     })
 }
 
@@ -95,8 +102,8 @@ pub(super) fn validate_pod(object: &Value, causes: &mut Vec<Cause>) {
 
 /// Checks a template.
 pub(super) fn validate_template(path: &str, template: &Value, causes: &mut Vec<Cause>) {
-    let [at_annotations, at_spec] = ["annotations", "spec"].map(|field| format!("{path}.{field}"));
-    rules::labels(&format!("{path}.labels"), template.at("/metadata/labels"), causes);
+    let [at_annotations, at_spec] = ["annotations", "spec"].map(|field| subpath!(path, ".{field}"));
+    rules::labels(&subpath!(path, ".labels"), template.at("/metadata/labels"), causes);
     rules::annotations(&at_annotations, template.at("/metadata/annotations"), causes);
     annotations::validate(&at_annotations, template, causes);
     check(&at_spec, template.get("spec"), None, false, causes);
@@ -107,6 +114,8 @@ pub(super) fn validate_template(path: &str, template: &Value, causes: &mut Vec<C
     }
 }
 
+/// Formatting field paths is half the cost of validation, and a valid spec needs none. So the rules first run without paths, and
+/// again only if they found an error. No rule may depend on its path.
 fn check<'a>(
     path: &str,
     spec: Option<&'a Value>,
@@ -119,39 +128,47 @@ fn check<'a>(
         return None;
     };
     let name = metadata.map_or("", |metadata| text(metadata, "/name"));
-    let volumes = volumes::validate(&format!("{path}.volumes"), spec, name, causes);
-    let claims = resources::claims(&format!("{path}.resourceClaims"), spec, causes);
+    let mut unlocated = Vec::new();
+    check_spec("", spec, name, is_pod, &mut unlocated);
+    if !unlocated.is_empty() {
+        check_spec(path, spec, name, is_pod, causes);
+    }
+    Some(spec)
+}
+
+fn check_spec(path: &str, spec: &Value, name: &str, is_pod: bool, causes: &mut Vec<Cause>) {
+    let volumes = volumes::validate(&subpath!(path, ".volumes"), spec, name, causes);
+    let claims = resources::claims(&subpath!(path, ".resourceClaims"), spec, causes);
     let pod = Pod { spec, volumes, claims, is_pod };
     container::validate(path, &pod, causes);
     resources::of_pod(path, &pod, causes);
     host_network(path, &pod, causes);
     words(path, spec, causes);
-    rules::labels(&format!("{path}.nodeSelector"), spec.get("nodeSelector"), causes);
+    rules::labels(&subpath!(path, ".nodeSelector"), spec.get("nodeSelector"), causes);
     security::of_pod(path, &pod, causes);
-    placement::affinity(&format!("{path}.affinity"), spec.get("affinity"), causes);
-    dns(&format!("{path}.dnsConfig"), spec, causes);
+    placement::affinity(&subpath!(path, ".affinity"), spec.get("affinity"), causes);
+    dns(&subpath!(path, ".dnsConfig"), spec, causes);
     for (at, gate) in items(spec.get("readinessGates")).enumerate() {
-        let path = format!("{path}.readinessGates[{at}].conditionType");
+        let path = subpath!(path, ".readinessGates[{at}].conditionType");
         rules::qualified_name(&path, text(gate, "/conditionType"), causes);
     }
     let mut gates = BTreeSet::new();
     for (at, gate) in items(spec.get("schedulingGates")).enumerate() {
-        let (path, name) = (format!("{path}.schedulingGates[{at}]"), text(gate, "/name"));
+        let (path, name) = (subpath!(path, ".schedulingGates[{at}]"), text(gate, "/name"));
         rules::qualified_name(&path, name, causes);
         if !gates.insert(name) {
             causes.push(Cause::duplicate(path, &name.into()));
         }
     }
-    placement::spread(&format!("{path}.topologySpreadConstraints"), spec, causes);
+    placement::spread(&subpath!(path, ".topologySpreadConstraints"), spec, causes);
     security::host_users(path, &pod, causes);
     names(path, &pod, causes);
-    placement::tolerations(&format!("{path}.tolerations"), spec.get("tolerations"), causes);
-    host_aliases(&format!("{path}.hostAliases"), spec, causes);
+    placement::tolerations(&subpath!(path, ".tolerations"), spec.get("tolerations"), causes);
+    host_aliases(&subpath!(path, ".hostAliases"), spec, causes);
     preemption(path, spec, causes);
-    resources::overhead(&format!("{path}.overhead"), spec.get("overhead"), causes);
+    resources::overhead(&subpath!(path, ".overhead"), spec.get("overhead"), causes);
     system::validate(path, &pod, causes);
     environment::file_volumes(path, &pod, causes);
-    Some(spec)
 }
 
 fn words(path: &str, spec: &Value, causes: &mut Vec<Cause>) {
@@ -160,7 +177,7 @@ fn words(path: &str, spec: &Value, causes: &mut Vec<Cause>) {
         ("dnsPolicy", &["ClusterFirstWithHostNet", "ClusterFirst", "Default", "None"]),
     ];
     for (field, words) in WORDS {
-        let path = format!("{path}.{field}");
+        let path = subpath!(path, ".{field}");
         match text(spec, &format!("/{field}")) {
             "" => causes.push(Cause::required(path, "")),
             word if !words.contains(&word) => {
@@ -181,7 +198,7 @@ fn host_network(path: &str, pod: &Pod<'_>, causes: &mut Vec<Cause>) {
             let number = |field: &str| port.get(field).and_then(Value::as_i64).unwrap_or(0);
             let (host, own) = (number("hostPort"), number("containerPort"));
             if (pod.is_pod || host != 0) && host != own {
-                let path = format!("{path}.containers[{at}].ports[{index}].hostPort");
+                let path = subpath!(path, ".containers[{at}].ports[{index}].hostPort");
                 let why = "must match `containerPort` when `hostNetwork` is true";
                 causes.push(Cause::invalid(path, &host.into(), why));
             }
@@ -192,7 +209,7 @@ fn host_network(path: &str, pod: &Pod<'_>, causes: &mut Vec<Cause>) {
 fn names(path: &str, pod: &Pod<'_>, causes: &mut Vec<Cause>) {
     let spec = pod.spec;
     if let Some(name) = spec.get("hostnameOverride").and_then(Value::as_str) {
-        let path = format!("{path}.hostnameOverride");
+        let path = subpath!(path, ".hostnameOverride");
         for (field, is_set) in
             [("setHostnameAsFQDN", pod.is("/setHostnameAsFQDN")), ("hostNetwork", pod.is("/hostNetwork"))]
         {
@@ -216,7 +233,7 @@ fn names(path: &str, pod: &Pod<'_>, causes: &mut Vec<Cause>) {
     ];
     for (field, rule) in RULES {
         if let Some(value) = spec.get(field).filter(|value| value.as_str().is_some_and(|v| !v.is_empty())) {
-            rule(&format!("{path}.{field}"), value, causes);
+            rule(&subpath!(path, ".{field}"), value, causes);
         }
         if field == "nodeName" {
             deadline(path, spec, causes);
@@ -226,7 +243,7 @@ fn names(path: &str, pod: &Pod<'_>, causes: &mut Vec<Cause>) {
 
 fn deadline(path: &str, spec: &Value, causes: &mut Vec<Cause>) {
     if let Some(seconds) = spec.get("activeDeadlineSeconds") {
-        rules::within(&format!("{path}.activeDeadlineSeconds"), seconds, 1, i64::from(i32::MAX), causes);
+        rules::within(&subpath!(path, ".activeDeadlineSeconds"), seconds, 1, i64::from(i32::MAX), causes);
     }
 }
 
@@ -259,13 +276,13 @@ fn dns(path: &str, spec: &Value, causes: &mut Vec<Cause>) {
     let what = "characters (including spaces) in the search list";
     limit("searches", searches, length > SEARCH_CHARACTERS_MAX + 1, SEARCH_CHARACTERS_MAX, what);
     for (at, server) in items(servers).enumerate() {
-        rules::address(&format!("{path}.nameservers[{at}]"), server, causes);
+        rules::address(&subpath!(path, ".nameservers[{at}]"), server, causes);
     }
     for (at, search) in items(searches).enumerate() {
         let name = search.as_str().unwrap_or("");
         if name != "." {
             let name = name.strip_suffix('.').unwrap_or(name);
-            rules::subdomain_with_underscores(&format!("{path}.searches[{at}]"), name, causes);
+            rules::subdomain_with_underscores(&subpath!(path, ".searches[{at}]"), name, causes);
         }
     }
     for (at, _) in items(config.get("options")).enumerate().filter(|(_, o)| text(o, "/name").is_empty()) {
@@ -275,9 +292,9 @@ fn dns(path: &str, spec: &Value, causes: &mut Vec<Cause>) {
 
 fn host_aliases(path: &str, spec: &Value, causes: &mut Vec<Cause>) {
     for (at, alias) in items(spec.get("hostAliases")).enumerate() {
-        rules::address(&format!("{path}[{at}].ip"), alias.get("ip").unwrap_or(&Value::Null), causes);
+        rules::address(&subpath!(path, "[{at}].ip"), alias.get("ip").unwrap_or(&Value::Null), causes);
         for (index, name) in items(alias.get("hostnames")).enumerate() {
-            rules::subdomain(&format!("{path}[{at}].hostnames[{index}]"), name, causes);
+            rules::subdomain(&subpath!(path, "[{at}].hostnames[{index}]"), name, causes);
         }
     }
 }

@@ -16,27 +16,27 @@ const EFFECTS: [&str; 3] = ["NoSchedule", "PreferNoSchedule", "NoExecute"];
 pub(super) fn affinity(path: &str, affinity: Option<&Value>, causes: &mut Vec<Cause>) {
     let Some(affinity) = affinity else { return };
     if let Some(of_nodes) = affinity.get("nodeAffinity") {
-        let path = format!("{path}.nodeAffinity");
+        let path = subpath!(path, ".nodeAffinity");
         if let Some(selector) = of_nodes.get(REQUIRED) {
-            node_selector(&format!("{path}.{REQUIRED}"), selector, causes);
+            node_selector(&subpath!(path, ".{REQUIRED}"), selector, causes);
         }
         for (at, term) in items(of_nodes.get(PREFERRED)).enumerate() {
-            let path = format!("{path}.{PREFERRED}[{at}]");
+            let path = subpath!(path, ".{PREFERRED}[{at}]");
             weight(&path, term, causes);
             let preference = term.get("preference").unwrap_or(&Value::Null);
-            node_term(&format!("{path}.preference"), preference, false, causes);
+            node_term(&subpath!(path, ".preference"), preference, false, causes);
         }
     }
     for kind in ["podAffinity", "podAntiAffinity"] {
         let Some(of_pods) = affinity.get(kind) else { continue };
         for (at, one) in items(of_pods.get(REQUIRED)).enumerate() {
-            term(&format!("{path}.{kind}.{REQUIRED}[{at}]"), one, causes);
+            term(&subpath!(path, ".{kind}.{REQUIRED}[{at}]"), one, causes);
         }
         for (at, weighted) in items(of_pods.get(PREFERRED)).enumerate() {
-            let path = format!("{path}.{kind}.{PREFERRED}[{at}]");
+            let path = subpath!(path, ".{kind}.{PREFERRED}[{at}]");
             weight(&path, weighted, causes);
             let one = weighted.get("podAffinityTerm").unwrap_or(&Value::Null);
-            term(&format!("{path}.podAffinityTerm"), one, causes);
+            term(&subpath!(path, ".podAffinityTerm"), one, causes);
         }
     }
 }
@@ -50,20 +50,20 @@ fn weight(path: &str, term: &Value, causes: &mut Vec<Cause>) {
 
 /// Terms by which nodes are selected.
 pub(in crate::strategy) fn node_selector(path: &str, selector: &Value, causes: &mut Vec<Cause>) {
-    let path = format!("{path}.nodeSelectorTerms");
+    let path = subpath!(path, ".nodeSelectorTerms");
     let terms = selector.get("nodeSelectorTerms");
     if items(terms).next().is_none() {
         return causes.push(Cause::required(path, "must have at least one node selector term"));
     }
     for (at, term) in items(terms).enumerate() {
-        node_term(&format!("{path}[{at}]"), term, true, causes);
+        node_term(&subpath!(path, "[{at}]"), term, true, causes);
     }
 }
 
 /// `is_strict`: values must be what labels can be.
 fn node_term(path: &str, term: &Value, is_strict: bool, causes: &mut Vec<Cause>) {
     for (at, requirement) in items(term.get("matchExpressions")).enumerate() {
-        let of = |field: &str| format!("{path}.matchExpressions[{at}].{field}");
+        let of = |field: &str| subpath!(path, ".matchExpressions[{at}].{field}");
         let values = requirement.get("values");
         let count = items(values).count();
         match (text(requirement, "/operator"), count) {
@@ -90,7 +90,7 @@ fn node_term(path: &str, term: &Value, is_strict: bool, causes: &mut Vec<Cause>)
         }
     }
     for (at, requirement) in items(term.get("matchFields")).enumerate() {
-        let of = |field: &str| format!("{path}.matchFields[{at}].{field}");
+        let of = |field: &str| subpath!(path, ".matchFields[{at}].{field}");
         let (operator, key) = (text(requirement, "/operator"), text(requirement, "/key"));
         if !matches!(operator, "In" | "NotIn") {
             causes.push(Cause::invalid(of("operator"), &operator.into(), "not a valid selector operator"));
@@ -109,8 +109,8 @@ fn node_term(path: &str, term: &Value, is_strict: bool, causes: &mut Vec<Cause>)
 }
 
 fn term(path: &str, term: &Value, causes: &mut Vec<Cause>) {
-    rules::selector(&format!("{path}.labelSelector"), term.get("labelSelector"), causes);
-    rules::selector(&format!("{path}.namespaceSelector"), term.get("namespaceSelector"), causes);
+    rules::selector(&subpath!(path, ".labelSelector"), term.get("labelSelector"), causes);
+    rules::selector(&subpath!(path, ".namespaceSelector"), term.get("namespaceSelector"), causes);
     for name in items(term.get("namespaces")) {
         for why in rules::name_faults(NameRule::Label, name.as_str().unwrap_or("")) {
             causes.push(Cause::invalid(format!("{path}.namespace"), name, why));
@@ -118,8 +118,8 @@ fn term(path: &str, term: &Value, causes: &mut Vec<Cause>) {
     }
     let (keys, others) = (term.get("matchLabelKeys"), term.get("mismatchLabelKeys"));
     let selector = term.get("labelSelector");
-    label_keys(&format!("{path}.matchLabelKeys"), keys, selector, causes);
-    label_keys(&format!("{path}.mismatchLabelKeys"), others, selector, causes);
+    label_keys(&subpath!(path, ".matchLabelKeys"), keys, selector, causes);
+    label_keys(&subpath!(path, ".mismatchLabelKeys"), others, selector, causes);
     for (at, key) in items(keys).enumerate().filter(|(_, key)| items(others).any(|other| other == *key)) {
         let why = "exists in both matchLabelKeys and mismatchLabelKeys";
         causes.push(Cause::invalid(format!("{path}.matchLabelKeys[{at}]"), key, why));
@@ -129,7 +129,7 @@ fn term(path: &str, term: &Value, causes: &mut Vec<Cause>) {
     if topology.is_empty() {
         causes.push(Cause::required(format!("{path}.topologyKey"), "can not be empty"));
     }
-    rules::qualified_name(&format!("{path}.topologyKey"), topology, causes);
+    rules::qualified_name(&subpath!(path, ".topologyKey"), topology, causes);
 }
 
 /// Keys whose values come from the pod itself. They are in the selector already when a pod was created with them.
@@ -141,7 +141,7 @@ fn label_keys(path: &str, keys: Option<&Value>, selector: Option<&Value>, causes
         causes.push(Cause::forbidden(path, "must not be specified when labelSelector is not set"));
     }
     for (at, key) in items(keys).enumerate() {
-        rules::qualified_name(&format!("{path}[{at}]"), key.as_str().unwrap_or(""), causes);
+        rules::qualified_name(&subpath!(path, "[{at}]"), key.as_str().unwrap_or(""), causes);
     }
 }
 
@@ -163,8 +163,8 @@ fn repeated_keys(path: &str, term: &Value, causes: &mut Vec<Cause>) {
 pub(super) fn spread(path: &str, spec: &Value, causes: &mut Vec<Cause>) {
     let all: Vec<&Value> = items(spec.get("topologySpreadConstraints")).collect();
     for (at, constraint) in all.iter().enumerate() {
-        let path = format!("{path}[{at}]");
-        let of = |field: &str| format!("{path}.{field}");
+        let path = subpath!(path, "[{at}]");
+        let of = |field: &str| subpath!(path, ".{field}");
         let (key, action) = (text(constraint, "/topologyKey"), text(constraint, "/whenUnsatisfiable"));
         rules::positive(&of("maxSkew"), constraint.get("maxSkew").unwrap_or(&0.into()), causes);
         if key.is_empty() {
@@ -201,7 +201,7 @@ pub(super) fn spread(path: &str, spec: &Value, causes: &mut Vec<Cause>) {
 /// `tolerations` of a pod.
 pub(in crate::strategy) fn tolerations(path: &str, list: Option<&Value>, causes: &mut Vec<Cause>) {
     for (at, toleration) in items(list).enumerate() {
-        let of = |field: &str| format!("{path}[{at}].{field}");
+        let of = |field: &str| subpath!(path, "[{at}].{field}");
         let part = |field: &str| text(toleration, &format!("/{field}"));
         let (key, operator, value, effect) = (part("key"), part("operator"), part("value"), part("effect"));
         if !key.is_empty() {

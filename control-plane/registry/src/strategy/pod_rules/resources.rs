@@ -54,7 +54,7 @@ pub(in crate::strategy) fn may_overcommit(name: &str) -> bool {
 /// What a runtime needs besides the containers. Upstream checks it as their limits.
 pub(in crate::strategy) fn overhead(path: &str, amounts: Option<&Value>, causes: &mut Vec<Cause>) {
     for (key, value) in entries(amounts) {
-        let at = format!("{path}.limits[{key}]");
+        let at = subpath!(path, ".limits[{key}]");
         name(&at, key, false, causes);
         quantity(&at, key, value, causes);
     }
@@ -94,7 +94,7 @@ pub(super) fn validate(
     let (limits, requests) = (half("limits"), half("requests"));
     for (field, map) in [("limits", limits), ("requests", requests)] {
         for (key, value) in entries(map) {
-            let at = format!("{path}.{field}[{key}]");
+            let at = subpath!(path, ".{field}[{key}]");
             name(&at, key, of_pod, causes);
             quantity(&at, key, value, causes);
             let Some(amount) = rules::quantity(value) else { continue };
@@ -110,7 +110,7 @@ pub(super) fn validate(
     if has(|name| name.starts_with(HUGE_PAGES)) && !has(|name| matches!(name, "cpu" | "memory")) {
         causes.push(Cause::forbidden(path, "HugePages require cpu or memory"));
     }
-    named_claims(&format!("{path}.claims"), resources, pod, causes);
+    named_claims(&subpath!(path, ".claims"), resources, pod, causes);
 }
 
 /// Devices and huge pages are given as a whole, so what is requested is the limit.
@@ -133,7 +133,7 @@ fn within_limit(path: &str, name: &str, wanted: Quantity, limits: Option<&Value>
 fn named_claims(path: &str, resources: Option<&Value>, pod: &Pod<'_>, causes: &mut Vec<Cause>) {
     let mut seen: BTreeSet<String> = BTreeSet::new();
     for (at, claim) in items(resources.and_then(|resources| resources.get("claims"))).enumerate() {
-        let (path, name, request) = (format!("{path}[{at}]"), text(claim, "/name"), text(claim, "/request"));
+        let (path, name, request) = (subpath!(path, "[{at}]"), text(claim, "/name"), text(claim, "/request"));
         let key = if request.is_empty() { name.to_owned() } else { format!("{name}/{request}") };
         // All requests of a claim, or some of them.
         let has_part = || seen.iter().any(|key| key.split('/').next() == Some(name));
@@ -162,11 +162,11 @@ fn named_claims(path: &str, resources: Option<&Value>, pod: &Pod<'_>, causes: &m
 pub(super) fn claims<'a>(path: &str, spec: &'a Value, causes: &mut Vec<Cause>) -> BTreeSet<&'a str> {
     let mut names = BTreeSet::new();
     for (at, claim) in items(spec.get("resourceClaims")).enumerate() {
-        let (path, name) = (format!("{path}[{at}]"), text(claim, "/name"));
+        let (path, name) = (subpath!(path, "[{at}]"), text(claim, "/name"));
         if !name.is_empty() && !names.insert(name) {
             causes.push(Cause::duplicate(format!("{path}.name"), &name.into()));
         } else {
-            dns_label(&format!("{path}.name"), claim.get("name").unwrap_or(&Value::Null), causes);
+            dns_label(&subpath!(path, ".name"), claim.get("name").unwrap_or(&Value::Null), causes);
         }
         let fields = ["resourceClaimName", "resourceClaimTemplateName"];
         let why = match fields.iter().filter(|field| claim.get(**field).is_some()).count() {
@@ -178,7 +178,7 @@ pub(super) fn claims<'a>(path: &str, spec: &'a Value, causes: &mut Vec<Cause>) -
             causes.push(Cause::invalid(path.as_str(), claim, why));
         }
         for (field, value) in fields.iter().filter_map(|field| Some((field, claim.get(*field)?))) {
-            rules::subdomain(&format!("{path}.{field}"), value, causes);
+            rules::subdomain(&subpath!(path, ".{field}"), value, causes);
         }
     }
     names
@@ -187,7 +187,7 @@ pub(super) fn claims<'a>(path: &str, spec: &'a Value, causes: &mut Vec<Cause>) -
 /// What the pod says of itself must be enough for its containers.
 pub(super) fn of_pod(path: &str, pod: &Pod<'_>, causes: &mut Vec<Cause>) {
     let Some(resources) = pod.spec.get("resources").filter(|resources| resources.is_object()) else { return };
-    let path = format!("{path}.resources");
+    let path = subpath!(path, ".resources");
     if pod.text("/os/name") == "windows" {
         return causes.push(Cause::forbidden(path, "may not be set for a windows pod"));
     }
@@ -213,7 +213,7 @@ pub(super) fn of_pod(path: &str, pod: &Pod<'_>, causes: &mut Vec<Cause>) {
         for (name, limit) in Half::Limits.of(container.get("resources")).iter() {
             if let Some(most) = own.get(name).filter(|most| limit > *most) {
                 let why = format!("must be less than or equal to pod limits of {most}");
-                let path = format!("{path}.containers[{at}][{name}].limits");
+                let path = subpath!(path, ".containers[{at}][{name}].limits");
                 causes.push(Cause::invalid(path, &limit.to_string().into(), &why));
             }
         }

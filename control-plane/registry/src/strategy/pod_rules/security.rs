@@ -19,7 +19,7 @@ const PROFILE_BYTES_MAX: usize = 4095;
 fn ids(path: &str, context: &Value, fields: &[&str], causes: &mut Vec<Cause>) {
     for field in fields {
         if let Some(id) = context.get(*field) {
-            rules::within(&format!("{path}.{field}"), id, 0, i64::from(i32::MAX), causes);
+            rules::within(&subpath!(path, ".{field}"), id, 0, i64::from(i32::MAX), causes);
         }
     }
 }
@@ -28,18 +28,18 @@ fn ids(path: &str, context: &Value, fields: &[&str], causes: &mut Vec<Cause>) {
 pub(super) fn of_pod(path: &str, pod: &Pod<'_>, causes: &mut Vec<Cause>) {
     if pod.is("/shareProcessNamespace") && pod.is("/hostPID") {
         let why = "ShareProcessNamespace and HostPID cannot both be enabled";
-        let at = format!("{path}.securityContext.shareProcessNamespace");
+        let at = subpath!(path, ".securityContext.shareProcessNamespace");
         causes.push(Cause::invalid(at, &true.into(), why));
     }
     let Some(context) = pod.spec.get("securityContext").filter(|context| context.is_object()) else { return };
     let spec = path;
-    let path = format!("{path}.securityContext");
+    let path = subpath!(path, ".securityContext");
     ids(&path, context, &["fsGroup", "runAsUser", "runAsGroup"], causes);
     for (at, group) in items(context.get("supplementalGroups")).enumerate() {
-        rules::within(&format!("{path}.supplementalGroups[{at}]"), group, 0, i64::from(i32::MAX), causes);
+        rules::within(&subpath!(path, ".supplementalGroups[{at}]"), group, 0, i64::from(i32::MAX), causes);
     }
     sysctl::validate(spec, pod.spec, causes);
-    let at = |field: &str| format!("{path}.{field}");
+    let at = |field: &str| subpath!(path, ".{field}");
     one_of(
         &at("fsGroupChangePolicy"),
         context.get("fsGroupChangePolicy"),
@@ -64,7 +64,7 @@ pub(super) fn of_container(path: &str, container: &Value, pod: &Pod<'_>, causes:
     };
     let is_privileged = context.get("privileged") == Some(&Value::Bool(true));
     ids(path, context, &["runAsUser", "runAsGroup"], causes);
-    let at = format!("{path}.procMount");
+    let at = subpath!(path, ".procMount");
     one_of(&at, context.get("procMount"), &["Default", "Unmasked"], causes);
     if text(context, "/procMount") == "Unmasked" && pod.has_host_users() {
         let why = "`hostUsers` must be false to use `Unmasked`";
@@ -89,7 +89,7 @@ pub(super) fn of_container(path: &str, container: &Value, pod: &Pod<'_>, causes:
 fn profiles(path: &str, context: &Value, causes: &mut Vec<Cause>) {
     for (field, name) in [("seccompProfile", "seccomp"), ("appArmorProfile", "AppArmor")] {
         let Some(profile) = context.get(field).filter(|profile| profile.is_object()) else { continue };
-        let (path, kind) = (format!("{path}.{field}"), text(profile, "/type"));
+        let (path, kind) = (subpath!(path, ".{field}"), text(profile, "/type"));
         match kind {
             "" => {
                 let why = format!("type is required when {field} is set");
@@ -100,7 +100,7 @@ fn profiles(path: &str, context: &Value, causes: &mut Vec<Cause>) {
             }
             _ => {}
         }
-        let (path, file) = (format!("{path}.localhostProfile"), profile.get("localhostProfile"));
+        let (path, file) = (subpath!(path, ".localhostProfile"), profile.get("localhostProfile"));
         match (kind, file.map(|file| file.as_str().unwrap_or(""))) {
             ("Localhost", None) => {
                 causes.push(Cause::required(path, &format!("must be set when {name} type is Localhost")));

@@ -65,9 +65,9 @@ pub(super) fn validate<'a>(
         .collect();
     let mut known = BTreeMap::new();
     for (at, volume) in all().enumerate() {
-        let (path, name, before) = (format!("{path}[{at}]"), text(volume, "/name"), causes.len());
+        let (path, name, before) = (subpath!(path, "[{at}]"), text(volume, "/name"), causes.len());
         source(&path, volume, pod, causes);
-        dns_label(&format!("{path}.name"), volume.get("name").unwrap_or(&Value::Null), causes);
+        dns_label(&subpath!(path, ".name"), volume.get("name").unwrap_or(&Value::Null), causes);
         if known.contains_key(name) {
             causes.push(Cause::duplicate(format!("{path}.name"), &name.into()));
         }
@@ -92,7 +92,7 @@ fn source(path: &str, volume: &Value, pod: &str, causes: &mut Vec<Cause>) {
     let Some((kind, first)) = sources.next() else {
         return causes.push(Cause::required(path, "must specify a volume type"));
     };
-    of_kind(&format!("{path}.{kind}"), kind, first, causes);
+    of_kind(&subpath!(path, ".{kind}"), kind, first, causes);
     for (other, _) in sources {
         let why = "may not specify more than 1 volume type";
         causes.push(Cause::forbidden(format!("{path}.{other}"), why));
@@ -115,7 +115,7 @@ fn of_kind(path: &str, kind: &str, source: &Value, causes: &mut Vec<Cause>) {
     for (_, field) in NEEDED.iter().filter(|(of, field)| *of == kind && text(&source[field], "").is_empty()) {
         causes.push(Cause::required(format!("{path}.{field}"), ""));
     }
-    mode(&format!("{path}.defaultMode"), source.get("defaultMode"), causes);
+    mode(&subpath!(path, ".defaultMode"), source.get("defaultMode"), causes);
     match kind {
         "emptyDir" if source.get("sizeLimit").and_then(quantity).is_some_and(|limit| limit.is_negative()) => {
             let why = "SizeLimit field must be a valid resource quantity";
@@ -128,8 +128,8 @@ fn of_kind(path: &str, kind: &str, source: &Value, causes: &mut Vec<Cause>) {
         "ephemeral" => match source.get("volumeClaimTemplate") {
             None => causes.push(Cause::required(format!("{path}.volumeClaimTemplate"), "")),
             Some(template) => {
-                let path = format!("{path}.volumeClaimTemplate");
-                claim_spec::validate(&format!("{path}.spec"), template.get("spec"), causes);
+                let path = subpath!(path, ".volumeClaimTemplate");
+                claim_spec::validate(&subpath!(path, ".spec"), template.get("spec"), causes);
             }
         },
         _ => {}
@@ -144,14 +144,14 @@ fn mode(path: &str, mode: Option<&Value>, causes: &mut Vec<Cause>) {
 
 fn keys(path: &str, source: &Value, causes: &mut Vec<Cause>) {
     for (at, item) in items(source.get("items")).enumerate() {
-        let path = format!("{path}.items[{at}]");
+        let path = subpath!(path, ".items[{at}]");
         for field in ["key", "path"] {
             if text(item, &format!("/{field}")).is_empty() {
                 causes.push(Cause::required(format!("{path}.{field}"), ""));
             }
         }
-        relative_path(&format!("{path}.path"), text(item, "/path"), causes);
-        mode(&format!("{path}.mode"), item.get("mode"), causes);
+        relative_path(&subpath!(path, ".path"), text(item, "/path"), causes);
+        mode(&subpath!(path, ".mode"), item.get("mode"), causes);
     }
 }
 
@@ -161,23 +161,23 @@ fn file(path: &str, item: &Value, causes: &mut Vec<Cause>) {
     if target.is_empty() {
         causes.push(Cause::required(format!("{path}.path"), ""));
     }
-    relative_path(&format!("{path}.path"), target, causes);
+    relative_path(&subpath!(path, ".path"), target, causes);
     match (item.get("fieldRef"), item.get("resourceFieldRef")) {
         (Some(field), other) => {
-            environment::field(&format!("{path}.fieldRef"), field, Reference::File, causes);
+            environment::field(&subpath!(path, ".fieldRef"), field, Reference::File, causes);
             if other.is_some() {
                 let why = "fieldRef and resourceFieldRef can not be specified simultaneously";
                 causes.push(Cause::invalid(path, &"resource".into(), why));
             }
         }
         (None, Some(resource)) => {
-            environment::resource(&format!("{path}.resourceFieldRef"), resource, Reference::File, causes);
+            environment::resource(&subpath!(path, ".resourceFieldRef"), resource, Reference::File, causes);
         }
         (None, None) => {
             causes.push(Cause::required(path, "one of fieldRef and resourceFieldRef is required"));
         }
     }
-    mode(&format!("{path}.mode"), item.get("mode"), causes);
+    mode(&subpath!(path, ".mode"), item.get("mode"), causes);
 }
 
 fn projected(path: &str, volume: &Value, causes: &mut Vec<Cause>) {
@@ -185,10 +185,10 @@ fn projected(path: &str, volume: &Value, causes: &mut Vec<Cause>) {
         ["secret", "configMap", "downwardAPI", "serviceAccountToken", "clusterTrustBundle", "podCertificate"];
     let mut taken = BTreeSet::new();
     for (at, source) in items(volume.get("sources")).enumerate() {
-        let at = format!("{path}.sources[{at}]");
+        let at = subpath!(path, ".sources[{at}]");
         let present: Vec<&str> = KINDS.into_iter().filter(|kind| source.get(*kind).is_some()).collect();
         for kind in &present {
-            let (at, of) = (format!("{at}.{kind}"), &source[*kind]);
+            let (at, of) = (subpath!(at, ".{kind}"), &source[*kind]);
             let shown = match *kind {
                 "secret" | "configMap" => {
                     if text(of, "/name").is_empty() {
@@ -218,7 +218,7 @@ fn projected(path: &str, volume: &Value, causes: &mut Vec<Cause>) {
             let fields = std::iter::once("path").filter(|_| *kind != "serviceAccountToken");
             let own = fields.chain(projection::CERTIFICATE_PATHS).map(|field| (field, text(&of[field], "")));
             for (field, target) in own.clone().filter(|(_, target)| !target.is_empty()) {
-                relative_path(&format!("{at}.{field}"), target, causes);
+                relative_path(&subpath!(at, ".{field}"), target, causes);
             }
             for target in
                 items(of.get("items")).map(|item| text(item, "/path")).chain(own.map(|(_, target)| target))
