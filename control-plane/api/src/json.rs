@@ -41,6 +41,19 @@ pub fn canonical(value: &Value) -> String {
     serde_json::to_string(&Canonical(value)).expect("the keys of a value are strings")
 }
 
+/// Appends `text` as the content of a JSON string, escaped as `serde_json` does.
+pub(crate) fn push_escaped(out: &mut String, mut text: &str) {
+    while let Some(at) = text.bytes().position(|byte| matches!(byte, b'"' | b'\\' | 0..=0x1f)) {
+        out.push_str(&text[..at]);
+        match &text[at..=at] {
+            "\"" => out.push_str("\\\""),
+            other => out.push_str(Value::from(other).to_string().trim_matches('"')),
+        }
+        text = &text[at + 1..];
+    }
+    out.push_str(text);
+}
+
 /// Iterates over a map in key order. Allocates only if the map is not sorted.
 pub fn sorted(map: &Map<String, Value>) -> impl Iterator<Item = (&String, &Value)> {
     static PRESERVES_ORDER: LazyLock<bool> =

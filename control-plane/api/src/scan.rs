@@ -87,6 +87,41 @@ impl Selection {
     }
 }
 
+/// Parses `object` except for some second-level fields. `unparsed` maps a top-level key to the names of these fields, and
+/// `visit` receives the name and the JSON text of each one.
+pub fn split(
+    object: &str,
+    unparsed: impl Fn(&str) -> &'static [&'static str],
+    mut visit: impl FnMut(&'static str, &str),
+) -> Option<Value> {
+    let mut root = Map::new();
+    each_field(object, |parent, text| {
+        let names = unparsed(parent);
+        if names.is_empty() {
+            return parse_into(&mut root, parent, text);
+        }
+        let mut fields = Map::new();
+        let rest = each_field(text, |key, text| {
+            let Some(&name) = names.iter().find(|name| **name == key) else {
+                return parse_into(&mut fields, key, text);
+            };
+            let rest = skip(text)?;
+            visit(name, &text[..text.len() - rest.len()]);
+            Some(rest)
+        })?;
+        root.insert(parent.to_owned(), Value::Object(fields));
+        Some(rest)
+    })?;
+    Some(Value::Object(root))
+}
+
+/// Inserts the leading value of `text` into `map`, and returns the text after it.
+fn parse_into<'t>(map: &mut Map<String, Value>, key: &str, text: &'t str) -> Option<&'t str> {
+    let (value, rest) = parse::<Value>(text)?;
+    map.insert(key.to_owned(), value);
+    Some(rest)
+}
+
 /// Returns the JSON text of the object's `metadata`, and passes the key and text of each of its fields to `visit`.
 pub fn metadata<'t>(object: &'t str, mut visit: impl FnMut(&'t str, &'t str)) -> Option<&'t str> {
     let text = seek_metadata(object)?;

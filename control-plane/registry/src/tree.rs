@@ -1,8 +1,26 @@
-//! Small steps on JSON trees. None of them fails: what is not there is made, what is of the wrong type is left
+//! Small steps on JSON trees. Edits do not fail: what is not there is made, what is of the wrong type is left
 //! for the schema check to report.
 
-use api::pointer::Pointer as _;
+use api::{Status, pointer::Pointer as _};
 use serde_json::{Map, Value};
+
+/// The parts of an object that are missing from its tree, as canonical JSON.
+#[derive(Debug, Default)]
+pub(crate) struct Unparsed {
+    pub(crate) managed_fields: Option<String>,
+    /// Fields of `spec`, in key order.
+    pub(crate) spec: Vec<(&'static str, String)>,
+}
+
+impl Unparsed {
+    /// Moves the fields of the spec into `object`.
+    pub(crate) fn restore_spec(&mut self, object: &mut Value) -> Result<(), Status> {
+        for (name, text) in std::mem::take(&mut self.spec) {
+            set(object, &["spec", name], serde_json::from_str::<Value>(&text).map_err(Status::internal)?);
+        }
+        Ok(())
+    }
+}
 
 /// The object below `path`, made where missing; `None` when something else is in the way.
 pub(crate) fn object_at<'a>(root: &'a mut Value, path: &[&str]) -> Option<&'a mut Map<String, Value>> {

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json, value::RawValue};
 
-use super::{Manager, set::Set};
+use super::{Manager, set::Set, walk::Difference};
 use crate::{pointer::Pointer as _, status::Status};
 
 /// How a manager came to own its fields.
@@ -18,13 +18,16 @@ pub enum Operation {
 /// The fields are in the order in which they are stored.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Entry {
+struct Entry<F = Set> {
     #[serde(default)]
     api_version: String,
     #[serde(skip_deserializing)]
     fields_type: FieldsType,
     #[serde(default, rename = "fieldsV1")]
-    fields: Set,
+    fields: F,
+    /// The text of `fieldsV1`, if the write does not affect it. `fields` is then empty.
+    #[serde(skip)]
+    unparsed: Option<String>,
     #[serde(default)]
     manager: String,
     operation: Operation,
@@ -101,24 +104,83 @@ impl Managers {
                 subresource: text("subresource"),
                 time: text("time"),
                 fields_type: FieldsType::FieldsV1,
+                unparsed: None,
                 fields,
             });
         }
         Ok(Self { entries })
     }
 
-    /// Reads the JSON text of `metadata.managedFields`.
-    pub fn from_text(text: &RawValue) -> Result<Self, Status> {
-        let entries = serde_json::from_str(text.get())
-            .map_err(|why| Status::bad_request(format!("metadata.managedFields: {why}")))?;
+    /// The record of a new object, given the text of its creator's `fieldsV1`.
+    pub(super) fn created_by(manager: &Manager<'_>, fields: Option<String>) -> Self {
+        let mut managers = Self::default();
+        managers.put(manager, Operation::Update, Set::default());
+        managers.entries[0].unparsed = fields;
+        managers
+    }
+
+    /// Reads the JSON text of `metadata.managedFields` in order to record one update. The fields of other managers are parsed only
+    /// if they mention a top-level field of `difference`.
+    pub(super) fn from_text(
+        text: &str,
+        manager: &Manager<'_>,
+        difference: &Difference,
+    ) -> Result<Self, Status> {
+        let invalid = |why: serde_json::Error| Status::bad_request(format!("metadata.managedFields: {why}"));
+        let stored: Vec<Entry<Option<&RawValue>>> = serde_json::from_str(text).map_err(invalid)?;
+        let mut changed: Vec<String> = Vec::new();
+        for set in [&difference.added, &difference.modified, &difference.removed] {
+            for element in set.below.keys() {
+                changed.push(serde_json::to_string(element).map_err(invalid)?);
+            }
+        }
+        let may_fold = stored.len() >= UPDATE_MANAGERS_MAX;
+        let mut entries = Vec::with_capacity(stored.len() + 1);
+        for raw in stored {
+            let fields = raw.fields.map_or("{}", RawValue::get);
+            let mut entry = Entry {
+                api_version: raw.api_version,
+                fields_type: raw.fields_type,
+                fields: Set::default(),
+                unparsed: None,
+                manager: raw.manager,
+                operation: raw.operation,
+                subresource: raw.subresource,
+                time: raw.time,
+            };
+            if may_fold
+                || fields == "{}"
+                || entry.is(manager, Operation::Update)
+                || changed.iter().any(|key| fields.contains(key.as_str()))
+            {
+                entry.fields = serde_json::from_str(fields).map_err(invalid)?;
+            } else {
+                entry.unparsed = Some(fields.to_owned());
+            }
+            entries.push(entry);
+        }
         Ok(Self { entries })
     }
 
     /// The JSON text of `metadata.managedFields`; `None` for an empty record.
-    pub fn into_text(mut self) -> Option<Box<RawValue>> {
+    pub(super) fn into_text(mut self) -> Option<String> {
         self.trim();
-        let text = || serde_json::value::to_raw_value(&self.entries).expect("entries are made of strings");
-        (!self.entries.is_empty()).then(text)
+        let unparsed_bytes: usize =
+            self.entries.iter().filter_map(|entry| entry.unparsed.as_deref()).map(str::len).sum();
+        let mut out = String::with_capacity(unparsed_bytes + 1024);
+        for entry in &self.entries {
+            out.push(if out.is_empty() { '[' } else { ',' });
+            let text = serde_json::to_string(entry).expect("entries are made of strings");
+            if let Some(fields) = entry.unparsed.as_deref() {
+                let (before, after) =
+                    text.split_once(",\"fieldsV1\":{}").expect("an unparsed entry has an empty set");
+                out.extend([before, ",\"fieldsV1\":", fields, after]);
+            } else {
+                out.push_str(&text);
+            }
+        }
+        out.push(']');
+        (!self.entries.is_empty()).then_some(out)
     }
 
     /// Writes the record into an object; an empty record removes the field.
@@ -137,7 +199,7 @@ impl Managers {
 
     /// Drops entries that own nothing, and folds the oldest updates into one.
     fn trim(&mut self) {
-        self.entries.retain(|entry| !entry.fields.is_empty());
+        self.entries.retain(|entry| entry.unparsed.is_some() || !entry.fields.is_empty());
         let updates = |entries: &[Entry]| entries.iter().filter(|e| e.operation == Operation::Update).count();
         while updates(&self.entries) > UPDATE_MANAGERS_MAX {
             let mut order: Vec<usize> = (0..self.entries.len())
@@ -211,6 +273,7 @@ impl Managers {
             subresource: manager.subresource.to_owned(),
             time: manager.time.to_owned(),
             fields_type: FieldsType::FieldsV1,
+            unparsed: None,
             fields,
         });
     }

@@ -14,7 +14,7 @@
 //! computes them from objects and their differences, [`managed`] reads and writes `metadata.managedFields`.
 //! Everything here is a pure function; the time is passed in.
 
-use serde_json::{Value, value::RawValue};
+use serde_json::Value;
 
 use crate::{
     meta,
@@ -22,6 +22,7 @@ use crate::{
     status::{Cause, CauseType, Details, Reason, Status},
 };
 
+mod created;
 pub mod managed;
 pub mod set;
 mod validate;
@@ -203,12 +204,15 @@ pub fn track_text(
     ty: TypeId,
     live: Option<&Value>,
     new: &Value,
-    record: Option<&RawValue>,
+    record: Option<&str>,
     manager: &Manager<'_>,
-) -> Result<Option<Box<RawValue>>, Status> {
-    let empty = Value::Object(serde_json::Map::new());
-    let mut managers = record.map(Managers::from_text).transpose()?.unwrap_or_default();
-    record_update(&mut managers, walk::compare(table, ty, live.unwrap_or(&empty), new), manager);
+) -> Result<Option<String>, Status> {
+    let Some(live) = live else {
+        return Ok(Managers::created_by(manager, created::fields(table, ty, new)).into_text());
+    };
+    let difference = walk::compare(table, ty, live, new);
+    let mut managers = Managers::from_text(record.unwrap_or("[]"), manager, &difference)?;
+    record_update(&mut managers, difference, manager);
     Ok(managers.into_text())
 }
 

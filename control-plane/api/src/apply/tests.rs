@@ -226,13 +226,62 @@ fn a_record_that_is_kept_as_text_says_what_the_tree_says() {
         ("me", with(3, json!([{"name": "c", "image": "x"}]))),
         ("nobody", with(3, json!([{"name": "c", "image": "x"}]))),
     ];
-    let (mut tree, mut bare, mut text) = (None, None, None::<Box<RawValue>>);
+    let (mut tree, mut bare, mut text) = (None, None, None::<String>);
     for (manager, new) in writes {
         text = track_text(table, ty, bare.as_ref(), &new, text.as_deref(), &by(manager)).unwrap();
         let mut tracked = new.clone();
         track(table, ty, tree.as_ref(), &mut tracked, &by(manager)).unwrap();
-        assert_eq!(text.as_ref().unwrap().get(), tracked["metadata"]["managedFields"].to_string());
+        assert_eq!(text.as_deref().unwrap(), tracked["metadata"]["managedFields"].to_string());
         (tree, bare) = (Some(tracked), Some(new));
     }
     assert_eq!(owned(&tree.unwrap(), "you"), Value::Null);
+}
+
+/// Records the writes as text and as a tree, and compares the records after each one.
+fn assert_same_records(kind: &str, writes: impl IntoIterator<Item = (String, Value)>) {
+    let table = Table::builtin();
+    let ty = table.kind(&GroupVersionKind::new("", "v1", kind)).unwrap();
+    let (mut tree, mut bare, mut text) = (None::<Value>, None::<Value>, None::<String>);
+    for (manager, new) in writes {
+        text = track_text(table, ty, bare.as_ref(), &new, text.as_deref(), &by(&manager)).unwrap();
+        let mut tracked = new.clone();
+        track(table, ty, tree.as_ref(), &mut tracked, &by(&manager)).unwrap();
+        assert_eq!(text, tracked["metadata"].get("managedFields").map(crate::json::canonical), "{new}");
+        (tree, bare) = (Some(tracked), Some(new));
+    }
+}
+
+#[test]
+fn the_fields_of_a_new_object_equal_its_difference_from_an_empty_one() {
+    let odd = "a\"\\\n\u{1}é";
+    let container = json!({"name": odd, "args": ["a"], "resources": {"limits": {"cpu": "1"}}, "volumeMounts": [{}],
+        "ports": [{"containerPort": 80}, {"containerPort": 53, "protocol": "UDP"}], "securityContext": {},
+        "env": [{"name": "A", "value": "1"}, {"name": "A", "valueFrom": {"fieldRef": {"fieldPath": "x"}}}]});
+    let spec = json!({"containers": [{"name": "z"}, container], "overhead": {"cpu": "1"}, "nodeSelector": {"a": "b"},
+        "volumes": [], "hostname": null, "unknown": {"a": {"b": [1]}}});
+    for (kind, object) in [
+        ("Pod", json!({"kind": "Pod", "metadata": {"name": "p"}})),
+        ("Pod", json!({"spec": {"containers": [{}]}, "status": {}})),
+        ("Pod", json!({"metadata": {"name": "p", "labels": {"a": "b"}, "finalizers": ["f"]}, "spec": spec})),
+        ("Node", json!({"spec": {"podCIDRs": ["b", "a"]}})),
+        ("ConfigMap", json!({"data": {odd: "1"}, "binaryData": {}, "immutable": true})),
+        ("ServiceAccount", json!({"secrets": [{"name": "s"}]})),
+    ] {
+        assert_same_records(kind, [("me".to_owned(), object)]);
+    }
+    let key = walk::identity(Table::builtin(), TypeId(0), Some(&["name".to_owned()]), &container);
+    assert_eq!(key, Some(set::Element::Key(json!({"name": odd}).to_string())));
+}
+
+#[test]
+fn unparsed_entries_are_kept_taken_over_and_folded_like_parsed_ones() {
+    let write = |count: usize| {
+        let conditions: Vec<Value> = (0..count).map(|at| json!({"type": at.to_string()})).collect();
+        let mut pod = json!({"spec": {"hostname": "h", "priority": count / 4}});
+        if count > 0 {
+            pod["status"] = json!({"conditions": conditions});
+        }
+        (format!("manager-{count}"), pod)
+    };
+    assert_same_records("Pod", (0..14).chain([2, 0, 1]).map(write));
 }

@@ -12,7 +12,7 @@ use super::set::{Element, Set};
 use crate::schema::{ListKind, Shape, Table, TypeId};
 
 /// How a value is to be walked.
-enum Walk<'a> {
+pub(super) enum Walk<'a> {
     Leaf,
     /// An object or a map; without a type where it is deduced.
     Fields(Option<TypeId>),
@@ -23,7 +23,7 @@ enum Walk<'a> {
     },
 }
 
-fn walk(table: &Table, ty: Option<TypeId>) -> Walk<'_> {
+pub(super) fn walk(table: &Table, ty: Option<TypeId>) -> Walk<'_> {
     let Some(id) = ty else { return Walk::Fields(None) };
     match &table.get(id).shape {
         Shape::Object { atomic: false, .. } | Shape::Map { atomic: false, .. } => Walk::Fields(ty),
@@ -35,7 +35,7 @@ fn walk(table: &Table, ty: Option<TypeId>) -> Walk<'_> {
 }
 
 /// The type of a field, and whether it is declared (else a key of a map).
-fn field_type(table: &Table, ty: Option<TypeId>, name: &str) -> (Option<TypeId>, bool) {
+pub(super) fn field_type(table: &Table, ty: Option<TypeId>, name: &str) -> (Option<TypeId>, bool) {
     let Some(ty) = ty else { return (None, false) };
     match table.field(ty, name) {
         Some(field) => (Some(field.ty), true),
@@ -54,6 +54,18 @@ pub(super) fn identity(
     value: &Value,
 ) -> Option<Element> {
     let Some(keys) = keys else { return Some(Element::Item(crate::json::canonical(value))) };
+    // Most lists are keyed by one string, which needs no intermediate object.
+    if let [name] = keys
+        && let Some(Value::String(text)) = value.get(name)
+    {
+        let mut key = String::with_capacity(name.len() + text.len() + 7);
+        key.push_str("{\"");
+        crate::json::push_escaped(&mut key, name);
+        key.push_str("\":\"");
+        crate::json::push_escaped(&mut key, text);
+        key.push_str("\"}");
+        return Some(Element::Key(key));
+    }
     let mut key = Map::new();
     for name in keys {
         let default = || table.field(item, name).and_then(|field| field.default.clone());
@@ -64,7 +76,7 @@ pub(super) fn identity(
     (!key.is_empty()).then(|| Element::Key(crate::json::canonical(&Value::Object(key))))
 }
 
-fn is_empty_container(value: &Value) -> bool {
+pub(super) fn is_empty_container(value: &Value) -> bool {
     match value {
         Value::Object(map) => map.is_empty(),
         Value::Array(list) => list.is_empty(),
@@ -77,7 +89,7 @@ pub fn fields(table: &Table, ty: TypeId, value: &Value) -> Set {
     named(table, Some(ty), value)
 }
 
-fn named(table: &Table, ty: Option<TypeId>, value: &Value) -> Set {
+pub(super) fn named(table: &Table, ty: Option<TypeId>, value: &Value) -> Set {
     match (walk(table, ty), value) {
         (Walk::Fields(id), Value::Object(map)) => {
             let mut set = Set::default();
@@ -229,7 +241,7 @@ fn items(
 
 /// Every field of a subtree that only one side has. Maps and list items count themselves, declared objects do
 /// not: an object that is always there is not something a writer added.
-fn one_sided(table: &Table, ty: Option<TypeId>, value: &Value) -> Set {
+pub(super) fn one_sided(table: &Table, ty: Option<TypeId>, value: &Value) -> Set {
     let mut set = named(table, ty, value);
     set.here |= match ty.map(|id| &table.get(id).shape) {
         Some(Shape::Object { .. }) => is_empty_container(value),

@@ -63,6 +63,16 @@ built_in! {
     ValidatingAdmissionWebhook,
 }
 
+impl BuiltIn {
+    /// The plugins that pass objects to user-defined code.
+    pub(super) const DYNAMIC: [Self; 4] = [
+        Self::MutatingAdmissionPolicy,
+        Self::MutatingAdmissionWebhook,
+        Self::ValidatingAdmissionPolicy,
+        Self::ValidatingAdmissionWebhook,
+    ];
+}
+
 #[async_trait]
 impl AdmissionPlugin for BuiltIn {
     fn name(&self) -> &str {

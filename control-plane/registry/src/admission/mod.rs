@@ -78,7 +78,7 @@ use std::sync::{
 use api::{GroupVersionKind, GroupVersionResource, Status, objects::Target};
 use async_trait::async_trait;
 use parking_lot::Mutex;
-use serde_json::{Value, value::RawValue};
+use serde_json::Value;
 
 use self::{
     matching::Constraints,
@@ -89,7 +89,7 @@ pub use self::{
     plugin::{AdmissionPlugin, DuplicatePlugin, Registry},
     request::{Operation, Request},
 };
-use crate::{Resource, contract::Encoded};
+use crate::{Resource, contract::Encoded, tree::Unparsed};
 // What the signatures of `Request` name.
 pub use crate::{AuditAnnotations, Snapshot, WriteOptions, outbound::CallError};
 pub use expressions;
@@ -189,8 +189,8 @@ pub(crate) struct Mutated {
     is_judged: bool,
     /// Whether the kind's validation has accepted it.
     pub(crate) is_validated: bool,
-    /// The text of its `managedFields`, if they are kept apart; see [`is_inspected`].
-    pub(crate) managed_fields: Option<Box<RawValue>>,
+    /// The parts that are missing from the tree; see [`is_inspected`].
+    pub(crate) unparsed: Unparsed,
 }
 
 impl Mutated {
@@ -207,7 +207,7 @@ impl Mutated {
 
 /// An object that went through the whole chain.
 #[derive(Debug)]
-pub(crate) struct Admitted(Value, Option<Box<RawValue>>);
+pub(crate) struct Admitted(Value, Unparsed);
 
 impl Admitted {
     /// The object.
@@ -215,9 +215,9 @@ impl Admitted {
         &self.0
     }
 
-    /// The text of its `managedFields`, if they are kept apart.
-    pub(crate) fn managed_fields(&self) -> Option<&RawValue> {
-        self.1.as_deref()
+    /// The parts that are missing from the tree.
+    pub(crate) fn unparsed(&self) -> &Unparsed {
+        &self.1
     }
 
     /// The same object in the version in which it is stored.
@@ -259,18 +259,18 @@ pub(crate) async fn mutate(request: &Request<'_>, mut object: Value) -> Result<M
     if !request.is_judged {
         request.options.admission.mutate(request, &mut object).await?;
     }
-    Ok(Mutated { object, is_judged: request.is_judged, is_validated: false, managed_fields: None })
+    Ok(Mutated { object, is_judged: request.is_judged, is_validated: false, unparsed: Unparsed::default() })
 }
 
 /// The validating phase.
 pub(crate) async fn validate(request: &Request<'_>, mutated: Mutated) -> Result<Admitted, Status> {
-    let Mutated { object, is_judged, is_validated, managed_fields } = mutated;
+    let Mutated { object, is_judged, is_validated, unparsed } = mutated;
     if !is_judged {
         assert!(is_validated, "C1: an object is validated between mutating and validating admission");
         request.options.admission.validate(request, &object).await?;
         protected::check(request, Some(&object))?;
     }
-    Ok(Admitted(object, managed_fields))
+    Ok(Admitted(object, unparsed))
 }
 
 /// Both phases for a request that stores no object: a deletion, a binding, an eviction, a connection. `body` is null if there is none.
@@ -286,5 +286,5 @@ pub(crate) async fn admit(request: &Request<'_>, mut body: Value) -> Result<Valu
 
 /// An object that stays for a while after its deletion was admitted.
 pub(crate) fn terminating(object: Value) -> Mutated {
-    Mutated { object, is_judged: true, is_validated: false, managed_fields: None }
+    Mutated { object, is_judged: true, is_validated: false, unparsed: Unparsed::default() }
 }

@@ -136,6 +136,11 @@ impl Registry {
         }
     }
 
+    /// Whether all plugins are built in. A registered plugin may read any field of a spec.
+    pub(crate) fn is_built_in_only(&self) -> bool {
+        self.entries.iter().all(|entry| entry.is_built_in)
+    }
+
     pub(super) fn reads_managed_fields(&self, request: &Request<'_>) -> Result<bool, Status> {
         for entry in &self.entries {
             if !entry.is_built_in && entry.plugin.reads_managed_fields() && entry.handles(request)? {
@@ -190,6 +195,12 @@ type Call<'a> = futures::future::BoxFuture<'a, Result<(), Status>>;
 impl Entry {
     fn handles(&self, request: &Request<'_>) -> Result<bool, Status> {
         if request.options.disabled_admission_plugins.iter().any(|name| name == self.plugin.name()) {
+            return Ok(false);
+        }
+        // A webhook or policy that was created during this write applies from the next one.
+        if request.has_partial_spec
+            && BuiltIn::DYNAMIC.iter().any(|plugin| plugin.name() == self.plugin.name())
+        {
             return Ok(false);
         }
         let handles = catch_unwind(AssertUnwindSafe(|| self.plugin.handles(request)));

@@ -67,6 +67,8 @@ pub struct Request<'a> {
     pub(crate) is_judged: bool,
     /// Whether its body is posted to an object and not stored: a binding, an eviction, the options of a connection.
     pub(crate) is_posted: bool,
+    /// Whether the objects lack parts of their spec. No webhook or policy matched the request when it started.
+    pub(crate) has_partial_spec: bool,
     pub(crate) rounds: Rounds,
     /// The means to call webhooks, once a transport has lent them.
     pub(crate) webhooks: Option<&'a dyn Webhooks>,

@@ -16,14 +16,15 @@ use api::{
     json::{Canonical, sorted},
 };
 use bytes::Bytes;
-use serde::ser::{Serialize, SerializeMap, Serializer};
-use serde_json::{Map, Value, value::RawValue};
+use serde::Serialize;
+use serde_json::Value;
 
 use super::{encryption::is_sealed, nulls::WithNulls, project};
 use crate::{
     contract::{Encoded, Fields},
     limits,
     strategy::Selectable,
+    tree::Unparsed,
 };
 
 const MAGIC: &[u8; 4] = b"KTJ1";
@@ -49,36 +50,21 @@ pub(crate) enum Error {
     Complete(String),
 }
 
-/// Metadata without the resource version, and `managedFields` if they were kept apart.
-struct Metadata<'a>(&'a Map<String, Value>, Option<&'a RawValue>);
-
-impl Serialize for Metadata<'_> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut map = serializer.serialize_map(None)?;
-        let is_kept = |key: &str| key != RESOURCE_VERSION && (self.1.is_none() || key != MANAGED_FIELDS);
-        let mut entries = sorted(self.0).filter(|(key, _)| is_kept(key)).peekable();
-        while let Some((key, value)) = entries.next_if(|(key, _)| key.as_str() < MANAGED_FIELDS) {
-            map.serialize_entry(key, &Canonical(value))?;
-        }
-        if let Some(text) = self.1 {
-            map.serialize_entry(MANAGED_FIELDS, text)?;
-        }
-        for (key, value) in entries {
-            map.serialize_entry(key, &Canonical(value))?;
-        }
-        map.end()
-    }
-}
-
 /// Encodes an object for the store.
 pub(crate) fn encode(object: &Value) -> Result<Bytes, Status> {
-    encode_with(object, None)
+    encode_with(object, &Unparsed::default())
 }
 
-/// The same for one whose `managedFields` may have been kept apart.
-pub(crate) fn encode_with(object: &Value, managed_fields: Option<&RawValue>) -> Result<Bytes, Status> {
+/// The same for an object with unparsed parts.
+pub(crate) fn encode_with(object: &Value, unparsed: &Unparsed) -> Result<Bytes, Status> {
     let fields = object.as_object().ok_or_else(|| Status::internal("an object must be a JSON object"))?;
-    let mut out = Vec::with_capacity(1024 + 3 * managed_fields.map_or(0, |text| text.get().len()).min(2048));
+    let managed_fields = unparsed.managed_fields.as_deref();
+    let managed_bytes = managed_fields.map_or(0, str::len);
+    let other_bytes = match unparsed.spec.iter().map(|(_, text)| text.len()).sum::<usize>() {
+        0 => 2 * managed_bytes.min(8192),
+        spec_bytes => spec_bytes + 2048,
+    };
+    let mut out = Vec::with_capacity(1024 + managed_bytes + other_bytes);
     out.extend_from_slice(MAGIC);
     out.extend_from_slice(&[0; 4]);
     let mut splice = 0;
@@ -92,14 +78,22 @@ pub(crate) fn encode_with(object: &Value, managed_fields: Option<&RawValue>) -> 
         separator(&mut out);
         out.extend_from_slice(b"\"metadata\":");
         splice = out.len() + 1 - HEADER;
-        serde_json::to_writer(&mut out, &Metadata(metadata, managed_fields)).map_err(Status::internal)?;
+        let parsed = sorted(metadata).filter(|(key, _)| key.as_str() != RESOURCE_VERSION);
+        write_merged(&mut out, parsed, managed_fields.map(|text| (MANAGED_FIELDS, text)))?;
     }
     for (key, value) in WithNulls::new(object)
         .entries()
         .into_iter()
         .filter(|(key, _)| !matches!(*key, "apiVersion" | "kind" | "metadata"))
     {
-        entry(&mut out, key, &value)?;
+        if key == "spec" && !unparsed.spec.is_empty() {
+            separator(&mut out);
+            out.extend_from_slice(b"\"spec\":");
+            let parsed = object["spec"].as_object().into_iter().flat_map(sorted);
+            write_merged(&mut out, parsed, unparsed.spec.iter().map(|(name, text)| (*name, text.as_str())))?;
+        } else {
+            entry(&mut out, key, &value)?;
+        }
     }
     out.push(b'}');
     if splice == 0 {
@@ -116,6 +110,32 @@ pub(crate) fn encode_with(object: &Value, managed_fields: Option<&RawValue>) -> 
     let offset = u32::try_from(splice).map_err(Status::internal)?;
     out[4..HEADER].copy_from_slice(&offset.to_le_bytes());
     Ok(out.into())
+}
+
+/// Writes an object from parsed and unparsed fields, both in key order. An unparsed field replaces a parsed one of the same name.
+fn write_merged<'a, 'b>(
+    out: &mut Vec<u8>,
+    parsed: impl Iterator<Item = (&'a String, &'a Value)>,
+    unparsed: impl IntoIterator<Item = (&'static str, &'b str)>,
+) -> Result<(), Status> {
+    let mut parsed = parsed.peekable();
+    out.push(b'{');
+    for (name, text) in unparsed {
+        while let Some((key, value)) = parsed.next_if(|(key, _)| key.as_str() <= name) {
+            if key != name {
+                entry(out, key, &Canonical(value))?;
+            }
+        }
+        separator(out);
+        for part in ["\"", name, "\":", text] {
+            out.extend_from_slice(part.as_bytes());
+        }
+    }
+    for (key, value) in parsed {
+        entry(out, key, &Canonical(value))?;
+    }
+    out.push(b'}');
+    Ok(())
 }
 
 fn separator(out: &mut Vec<u8>) {

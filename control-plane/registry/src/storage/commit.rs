@@ -76,7 +76,7 @@ impl Commit for Live<'_> {
         lease: i64,
         side: Side,
     ) -> Result<Outcome, Status> {
-        let stored = codec::encode_with(object.object(), object.managed_fields())?;
+        let stored = codec::encode_with(object.object(), object.unparsed())?;
         let put = Op::put_leased(key.clone(), stored.clone(), LeaseId(lease));
         self.run(key, expected, put, side, stored).await
     }
@@ -132,7 +132,7 @@ impl Commit for Dry<'_> {
         _: i64,
         side: Side,
     ) -> Result<Outcome, Status> {
-        let stored = codec::encode_with(object.object(), object.managed_fields())?;
+        let stored = codec::encode_with(object.object(), object.unparsed())?;
         self.look(key, expected, side, stored).await
     }
 

@@ -41,5 +41,5 @@ pub use freshness::Readiness;
 pub(crate) use history::Change;
 pub(crate) use nulls::{with_nulls, without_nulls};
 pub use snapshot::Snapshot;
-pub(crate) use split::{ManagedFields, split};
+pub(crate) use split::split;
 pub(crate) use store::Storage;

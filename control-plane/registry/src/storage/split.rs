@@ -1,61 +1,32 @@
-//! Parses an object but for its `metadata.managedFields`, which stay text. They are half of the tree of a pod, and most writes only
-//! add a few fields to them.
-
-use std::fmt;
+//! Parses a stored object except for the parts that a write does not read, which stay text and are stored again as they are.
+//! `managedFields` are half of a pod, and its containers and volumes are most of the rest.
 
 use api::Status;
-use serde::de::{DeserializeSeed, Deserializer, MapAccess, Visitor};
-use serde_json::{Map, Value, value::RawValue};
+use serde_json::Value;
 
-/// The text of `metadata.managedFields`, apart from its object.
-pub(crate) type ManagedFields = Option<Box<RawValue>>;
+use crate::tree::{Unparsed, take};
 
-/// The tree of a stored object without `managedFields`, and those.
-pub(crate) fn split(json: &[u8]) -> Result<(Value, ManagedFields), Status> {
-    let mut text = serde_json::Deserializer::from_str(std::str::from_utf8(json).map_err(Status::internal)?);
-    let mut found = None;
-    let tree = Level { is_metadata: false, found: &mut found }.deserialize(&mut text);
-    Ok((super::without_nulls(tree.map_err(Status::internal)?), found))
-}
-
-/// The object, or its metadata.
-struct Level<'a> {
-    is_metadata: bool,
-    found: &'a mut ManagedFields,
-}
-
-impl<'de> DeserializeSeed<'de> for Level<'_> {
-    type Value = Value;
-
-    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Value, D::Error> {
-        deserializer.deserialize_map(self)
-    }
-}
-
-impl<'de> Visitor<'de> for Level<'_> {
-    type Value = Value;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an object")
-    }
-
-    fn visit_map<M: MapAccess<'de>>(self, mut map: M) -> Result<Value, M::Error> {
-        let mut fields = Map::new();
-        while let Some(key) = map.next_key::<String>()? {
-            let value = match (self.is_metadata, key.as_str()) {
-                (false, "metadata") => {
-                    map.next_value_seed(Level { is_metadata: true, found: &mut *self.found })?
-                }
-                (true, "managedFields") => {
-                    *self.found = map.next_value()?;
-                    continue;
-                }
-                _ => map.next_value()?,
-            };
-            fields.insert(key, value);
+/// Parses a stored object except for its `managedFields` and, where possible, the given fields of its spec.
+pub(crate) fn split(json: &[u8], spec_fields: &'static [&'static str]) -> Result<(Value, Unparsed), Status> {
+    let json = std::str::from_utf8(json).map_err(Status::internal)?;
+    let names = |parent: &str| -> &'static [&'static str] {
+        match parent {
+            "metadata" => &["managedFields"],
+            "spec" => spec_fields,
+            _ => &[],
         }
-        Ok(Value::Object(fields))
+    };
+    let mut unparsed = Unparsed::default();
+    let scanned = api::scan::split(json, names, |name, text| match name {
+        "managedFields" => unparsed.managed_fields = (text != "null").then(|| text.to_owned()),
+        _ => unparsed.spec.push((name, text.to_owned())),
+    });
+    if let Some(tree) = scanned {
+        return Ok((super::without_nulls(tree), unparsed));
     }
+    let mut tree: Value = serde_json::from_str(json).map_err(Status::internal)?;
+    let managed_fields = take(&mut tree, &["metadata", "managedFields"]).as_ref().map(api::json::canonical);
+    Ok((super::without_nulls(tree), Unparsed { managed_fields, spec: Vec::new() }))
 }
 
 #[cfg(test)]
@@ -67,11 +38,20 @@ mod tests {
 
     #[test]
     fn an_object_that_is_split_is_stored_as_the_same_bytes() {
-        let object = json!({"kind": "Pod", "spec": {"metadata": {"managedFields": 1}}, "managedFields": 2,
-            "metadata": {"labels": {"managedFields": "x"}, "managedFields": [{"manager": "m"}], "name": "p"}});
-        let stored = codec::encode(&object).unwrap();
-        let (tree, managed) = split(&codec::wire(&stored, 7).unwrap()).unwrap();
-        assert!(tree["metadata"].get("managedFields").is_none());
-        assert_eq!(codec::encode_with(&tree, managed.as_deref()).unwrap(), stored);
+        // The scanner gives up at an escaped key.
+        for (key, unparsed_count) in [("b", 3), ("b\"", 0)] {
+            let spec =
+                json!({"a": ["]\\"], key: 1, "c": {"d": "}"}, "metadata": {"managedFields": 1}, "z": []});
+            let object = json!({"kind": "Pod", "spec": spec, "managedFields": 2,
+                "metadata": {"labels": {"managedFields": "x"}, "managedFields": [{"manager": "m"}], "name": "p"}});
+            let stored = codec::encode(&object).unwrap();
+            let (mut tree, mut unparsed) =
+                split(&codec::wire(&stored, 7).unwrap(), &["z", "a", "c", "e"]).unwrap();
+            assert!(tree["metadata"].get("managedFields").is_none());
+            assert_eq!(unparsed.spec.len(), unparsed_count);
+            assert_eq!(codec::encode_with(&tree, &unparsed).unwrap(), stored);
+            unparsed.restore_spec(&mut tree).unwrap();
+            assert_eq!(tree["spec"], spec);
+        }
     }
 }

@@ -190,6 +190,12 @@ pub trait Strategy: Send + Sync {
     /// What a write of the status sets or keeps besides.
     fn prepare_status(&self, _context: Context<'_>, _old: &Value, _new: &mut Value) {}
 
+    /// Large fields of the spec that are left unparsed when the status is written or a pod is bound. Neither the strategy, nor
+    /// built-in admission, nor quota may read them for these requests.
+    fn spec_fields_unused_by_status(&self) -> &'static [&'static str] {
+        &[]
+    }
+
     /// What is wrong with an object.
     fn validate(&self, _object: &Value, _causes: &mut Vec<Cause>) {}
 

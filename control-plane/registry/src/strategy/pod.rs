@@ -60,6 +60,10 @@ impl Strategy for Pod {
         }
     }
 
+    fn spec_fields_unused_by_status(&self) -> &'static [&'static str] {
+        &["affinity", "containers", "initContainers", "securityContext", "tolerations", "volumes"]
+    }
+
     fn prepare_status(&self, _: Context<'_>, old: &Value, new: &mut Value) {
         copy(old, new, &["metadata", "ownerReferences"]);
         if let Some(class) = old.at("/status/qosClass") {

@@ -123,6 +123,10 @@ impl Strategy for Workload {
         }
     }
 
+    fn spec_fields_unused_by_status(&self) -> &'static [&'static str] {
+        &["template", "volumeClaimTemplates"]
+    }
+
     fn prepare_status(&self, _: Context<'_>, old: &Value, new: &mut Value) {
         if self.kind == Kind::DaemonSet {
             set_template_generation(new, template_generation(old).max(1));

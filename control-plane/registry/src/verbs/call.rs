@@ -23,6 +23,17 @@ impl<'a> Call<'a> {
     /// One attempt to write the whole object.
     pub(super) fn write(self, row: &'a Resource, now: &'a str, warnings: &'a Warnings) -> Write<'a> {
         let Self { core, caller, target, options } = self;
-        Write { core, caller, row, target, options, facet: Facet::Main, now, applied: false, warnings }
+        Write {
+            core,
+            caller,
+            row,
+            target,
+            options,
+            facet: Facet::Main,
+            now,
+            applied: false,
+            has_partial_spec: false,
+            warnings,
+        }
     }
 }

@@ -13,9 +13,9 @@ use crate::{
     catalog::{Schema, conversion},
     contract::{Caller, Encoded, WriteOptions},
     offload, past_state,
-    storage::{ManagedFields, Outcome, Side, codec},
+    storage::{Outcome, Side, codec},
     strategy::{self, Context, fields, rules},
-    tree::take,
+    tree::{Unparsed, take},
 };
 
 /// Who owns fields when nobody says who writes.
@@ -54,6 +54,8 @@ pub(super) struct Write<'a> {
     pub(super) now: &'a str,
     /// Whether `managedFields` are written already, by an apply.
     pub(super) applied: bool,
+    /// Whether parts of the spec are left unparsed.
+    pub(super) has_partial_spec: bool,
     /// What admission has to say to the caller.
     pub(super) warnings: &'a Warnings,
 }
@@ -84,6 +86,7 @@ impl Write<'_> {
             // A binding was judged as such before it came to change a pod.
             is_judged: Facet::of(self.row, &self.target.subresource).is_err(),
             is_posted: false,
+            has_partial_spec: self.has_partial_spec,
             rounds: Default::default(),
             webhooks: self.core.webhooks.get().map(|webhooks| &**webhooks),
             warnings: self.warnings,
@@ -130,6 +133,17 @@ impl Write<'_> {
         Ok(!is_seen && !self.is_restore() && !admission::is_inspected(&self.request(operation, None)).await?)
     }
 
+    /// The fields of the spec that may stay unparsed, provided that the write [can be split](Self::can_split).
+    pub(super) fn unused_spec_fields(&self) -> &'static [&'static str] {
+        let is_status =
+            self.facet == Facet::Status && matches!(self.target.subresource.as_str(), "status" | "binding");
+        if is_status && self.core.options.admission.is_built_in_only() {
+            self.row.strategy.spec_fields_unused_by_status()
+        } else {
+            &[]
+        }
+    }
+
     fn is_restore(&self) -> bool {
         self.options.field_manager == past_state::FIELD_MANAGER
     }
@@ -139,7 +153,7 @@ impl Write<'_> {
         &self,
         old: Option<&Value>,
         object: &mut Value,
-        apart: Option<&mut ManagedFields>,
+        apart: Option<&mut Unparsed>,
     ) -> Result<(), Status> {
         if self.applied {
             return Ok(());
@@ -152,7 +166,9 @@ impl Write<'_> {
             let same = object.clone();
             return apply::track(schema.table(), schema.ty, Some(&same), object, &manager);
         }
-        let Some(text) = apart else { return apply::track(schema.table(), schema.ty, old, object, &manager) };
+        let Some(Unparsed { managed_fields: text, .. }) = apart else {
+            return apply::track(schema.table(), schema.ty, old, object, &manager);
+        };
         take(object, &["metadata", "managedFields"]);
         *text = apply::track_text(schema.table(), schema.ty, old, object, text.as_deref(), &manager)?;
         Ok(())

@@ -12,7 +12,7 @@ use crate::{
     contract::Written,
     limits,
     storage::Outcome,
-    tree::{set, take},
+    tree::{Unparsed, set, take},
 };
 
 /// See [`crate::Registry::create`].
@@ -89,10 +89,10 @@ pub(super) async fn create_object(
         let said = Warnings::default();
         let write = Write { target: &target, applied, ..call.write(row, &now, &said) };
         // What the cluster adds is not the writer's: an apply that leaves it out would take it away.
-        let mut apart = (!applied && write.can_split(Operation::Create).await?).then_some(None);
+        let mut apart = (!applied && write.can_split(Operation::Create).await?).then(Unparsed::default);
         write.track(None, &mut draft, apart.as_mut())?;
         let mut mutated = write.mutate(Operation::Create, None, draft).await?;
-        mutated.managed_fields = apart.flatten();
+        mutated.unparsed = apart.unwrap_or_default();
         if let Some(prefix) = prefix.as_ref().filter(|_| meta::name(mutated.object()).is_empty()) {
             set(mutated.object_mut(), &["metadata", "name"], generated(prefix));
         }

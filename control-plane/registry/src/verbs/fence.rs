@@ -31,7 +31,7 @@ pub(super) async fn side(core: &Core, fence: Option<&Fence>, fresh: bool) -> Res
         None => core.storage.read(&cache, &fence.namespace, &fence.name).await?,
     };
     let found = found.ok_or_else(lost)?;
-    let (lease, _) = split(&found.json.bytes())?;
+    let (lease, _) = split(&found.json.bytes(), &[])?;
     let transitions = lease.at("/spec/leaseTransitions").and_then(serde_json::Value::as_i64).unwrap_or(0);
     if text(&lease, "/spec/holderIdentity") != fence.holder || transitions != fence.transitions {
         return Err(lost());

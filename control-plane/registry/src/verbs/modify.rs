@@ -19,9 +19,9 @@ use crate::{
     admission::{Operation, Warnings},
     clock,
     contract::{Caller, Encoded, WriteOptions, Written},
-    storage::{ManagedFields, Outcome, codec, split},
+    storage::{Outcome, codec, split},
     strategy::rules::items,
-    tree::{set, take},
+    tree::{Unparsed, set, take},
 };
 
 /// What a change proposes: the whole object, as the facet's writer wants it.
@@ -30,6 +30,16 @@ pub(super) struct Proposal {
     pub(super) warnings: Vec<String>,
     /// Whether `managedFields` are written already, by an apply.
     pub(super) applied: bool,
+}
+
+/// The parts of the current object that a change needs. The rest may be left unparsed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reads {
+    /// Everything but `managedFields` and [`Write::unused_spec_fields`].
+    Facet,
+    /// Everything but `managedFields`.
+    Spec,
+    Everything,
 }
 
 /// A change of one object.
@@ -61,27 +71,27 @@ impl Core {
 struct Change<'a, F> {
     of: Modify<'a>,
     propose: F,
-    reads_managed_fields: bool,
+    reads: Reads,
     said: Warnings,
 }
 
 impl Modify<'_> {
-    /// Runs `propose` on the current object, which may lack its `managedFields`, until the result could be written. `Ok(None)`: there is no object.
+    /// Runs `propose` on the current object, parsed as for [`Reads::Facet`], until the result could be written. `Ok(None)`: there is no object.
     pub(super) async fn run(
         &self,
         propose: impl FnMut(&Value) -> Result<Proposal, Status> + Send,
     ) -> Result<Option<Written>, Status> {
-        self.run_reading(false, propose).await
+        self.run_reading(Reads::Facet, propose).await
     }
 
-    /// The same for a change that may depend on `managedFields`.
+    /// The same for a change that may need more of the object.
     pub(super) async fn run_reading(
         &self,
-        reads_managed_fields: bool,
+        reads: Reads,
         propose: impl FnMut(&Value) -> Result<Proposal, Status> + Send,
     ) -> Result<Option<Written>, Status> {
         heartbeats::gather(self.call.core, self.call.caller, self.row).await;
-        let mut change = Change { of: *self, propose, reads_managed_fields, said: Warnings::default() };
+        let mut change = Change { of: *self, propose, reads, said: Warnings::default() };
         until_written(self.call.core, self.row, self.call.target, &mut change).await
     }
 }
@@ -95,24 +105,23 @@ impl<F: FnMut(&Value) -> Result<Proposal, Status> + Send> attempts::Write for Ch
     }
 
     async fn attempt(&mut self, current: &Encoded, fresh: bool) -> Result<Attempt<Written>, Status> {
-        let Modify { call: Call { core, caller, target, options }, row, facet } = self.of;
+        let Modify { call: Call { core, target, .. }, row, facet } = self.of;
         if row.is_custom() {
             Box::pin(core.check_schema_covers(&target.scope, row, current.revision)).await?;
         }
         let (now, said) = (clock::now(), &self.said);
-        let write =
-            Write { core, caller, row, target, options, facet, now: &now, applied: false, warnings: said };
-        let (mut old, mut apart) = if !self.reads_managed_fields && write.can_split(Operation::Update).await?
-        {
-            split(&current.json.bytes()).map(|(tree, text)| (tree, Some(text)))?
-        } else {
-            (core.worked_on(row, current).await?, None)
-        };
-        let Proposal { object: mut new, mut warnings, applied } = (self.propose)(&old)?;
-        if apart.as_ref().is_some_and(|text| rewrites_managed_fields(&mut new, text)) {
-            (old, apart) = (current.tree()?, None);
-        }
-        let write = Write { applied, ..write };
+        let write = Write { facet, ..self.of.call.write(row, &now, said) };
+        let (mut old, mut apart) =
+            if self.reads != Reads::Everything && write.can_split(Operation::Update).await? {
+                let unused = if self.reads == Reads::Facet { write.unused_spec_fields() } else { &[] };
+                split(&current.json.bytes(), unused).map(|(tree, unparsed)| (tree, Some(unparsed)))?
+            } else {
+                (core.worked_on(row, current).await?, None)
+            };
+        let Proposal { object: mut new, mut warnings, applied } =
+            propose_on(current, &mut old, &mut apart, &mut self.propose)?;
+        let has_partial_spec = apart.as_ref().is_some_and(|unparsed| !unparsed.spec.is_empty());
+        let write = Write { applied, has_partial_spec, ..write };
         metadata::carry_over(row, &old, &mut new)?;
         let mut mutated = write.mutate(Operation::Update, Some(&old), new).await?;
         write.prepare(&old, mutated.object_mut());
@@ -129,7 +138,7 @@ impl<F: FnMut(&Value) -> Result<Proposal, Status> + Send> attempts::Write for Ch
             return Ok(Attempt::Unchanged(Written { json, warnings, created: false }));
         }
         write.track(Some(&old), mutated.object_mut(), apart.as_mut())?;
-        mutated.managed_fields = apart.flatten();
+        mutated.unparsed = apart.unwrap_or_default();
         if facet == Facet::Main {
             warnings.extend(row.strategy.warnings(Some(&old), mutated.object()));
         }
@@ -137,10 +146,9 @@ impl<F: FnMut(&Value) -> Result<Proposal, Status> + Send> attempts::Write for Ch
             // The last finalizer went: so does the object, and the writer sees its last state.
             let last = write.judge(Some(&old), mutated).await?;
             match write.remove(&old, current.revision, fresh).await? {
-                Outcome::Done { revision, .. } => Outcome::Done {
-                    revision,
-                    stored: codec::encode_with(last.object(), last.managed_fields())?,
-                },
+                Outcome::Done { revision, .. } => {
+                    Outcome::Done { revision, stored: codec::encode_with(last.object(), last.unparsed())? }
+                }
                 other => other,
             }
         } else {
@@ -161,10 +169,34 @@ impl<F: FnMut(&Value) -> Result<Proposal, Status> + Send> attempts::Write for Ch
     }
 }
 
+/// Runs `propose` on `old`, and parses the rest of the object if the outcome requires it.
+fn propose_on(
+    current: &Encoded,
+    old: &mut Value,
+    apart: &mut Option<Unparsed>,
+    propose: &mut impl FnMut(&Value) -> Result<Proposal, Status>,
+) -> Result<Proposal, Status> {
+    let Some(unparsed) = apart.as_mut() else { return propose(old) };
+    let mut proposal = match propose(old) {
+        // The error message may quote the object.
+        Err(_) if !unparsed.spec.is_empty() => {
+            unparsed.restore_spec(old)?;
+            propose(old)?
+        }
+        result => result?,
+    };
+    if rewrites_managed_fields(&mut proposal.object, unparsed.managed_fields.as_deref()) {
+        unparsed.restore_spec(&mut proposal.object)?;
+        *old = current.tree()?;
+        *apart = None;
+    }
+    Ok(proposal)
+}
+
 /// Whether a writer sends other `managedFields` than are stored. If it sends back what it has read, they are taken out.
-fn rewrites_managed_fields(new: &mut Value, stored: &ManagedFields) -> bool {
+fn rewrites_managed_fields(new: &mut Value, stored: Option<&str>) -> bool {
     let Some(sent) = new.at("/metadata/managedFields") else { return false };
-    let is_same = stored.as_ref().is_some_and(|text| text.get() == api::json::canonical(sent));
+    let is_same = stored.is_some_and(|text| text == api::json::canonical(sent));
     if is_same {
         take(new, &["metadata", "managedFields"]);
     }

@@ -11,7 +11,14 @@ use api::{
 };
 use serde_json::Value;
 
-use super::{Call, core::check_scope, create::create_object, facet::Facet, metadata, modify::Proposal};
+use super::{
+    Call,
+    core::check_scope,
+    create::create_object,
+    facet::Facet,
+    metadata,
+    modify::{Proposal, Reads},
+};
 use crate::{
     Resource,
     catalog::{Schema, conversion, decode},
@@ -50,9 +57,9 @@ pub(crate) async fn patch(call: Call<'_>, mut body: PatchBody) -> Result<Written
         }
     }
     let modify = call.modify(&row, facet);
-    let reads_managed_fields = matches!(body, PatchBody::Json(_) | PatchBody::Apply { .. });
+    let reads = reads(&body);
     for _ in 0..limits::CREATE_ON_UPDATE_ATTEMPTS_MAX {
-        let written = modify.run_reading(reads_managed_fields, |old| patcher.change(old, &body)).await?;
+        let written = modify.run_reading(reads, |old| patcher.change(old, &body)).await?;
         if let Some(written) = written {
             return Ok(written);
         }
@@ -69,6 +76,16 @@ pub(crate) async fn patch(call: Call<'_>, mut body: PatchBody) -> Result<Written
         }
     }
     Err(Status::modified(&row.group_resource(), &target.name))
+}
+
+/// A patch of the status cannot change the spec, but the result of an attempt to do so is still type-checked.
+fn reads(body: &PatchBody) -> Reads {
+    let (PatchBody::Merge(Value::Object(patch)) | PatchBody::Strategic(Value::Object(patch))) = body else {
+        return Reads::Everything;
+    };
+    let ignores_spec =
+        patch.keys().all(|key| matches!(key.as_str(), "apiVersion" | "kind" | "metadata" | "status"));
+    if ignores_spec { Reads::Facet } else { Reads::Spec }
 }
 
 /// 422 for a patch that makes something of another type, or with unknown fields. `shown` is the patch or what it made.

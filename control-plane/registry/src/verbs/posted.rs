@@ -36,6 +36,7 @@ pub(super) async fn admit(
         deletion: None,
         is_judged: false,
         is_posted: true,
+        has_partial_spec: false,
         rounds: Default::default(),
         webhooks: core.webhooks.get().map(|webhooks| &**webhooks),
         warnings: &said,

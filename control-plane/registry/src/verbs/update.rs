@@ -4,7 +4,7 @@ use api::{Reason, Status, meta, status::Cause};
 use serde_json::Value;
 
 use super::{Call, core::check_scope, create::create_object, facet::Facet, metadata, modify::Proposal};
-use crate::{catalog::decode, contract::Written, limits};
+use crate::{catalog::decode, contract::Written, limits, tree::take};
 
 /// See [`crate::Registry::update`].
 pub(crate) async fn update(call: Call<'_>, mut body: Value) -> Result<Written, Status> {
@@ -20,6 +20,10 @@ pub(crate) async fn update(call: Call<'_>, mut body: Value) -> Result<Written, S
     metadata::identify(&row, target, &mut body)?;
     let unconditional = matches!(meta::resource_version(&body), "" | "0");
     facet.to_stored(&row, &mut body);
+    if facet == Facet::Status {
+        // The spec is ignored, so attempts need not copy it.
+        take(&mut body, &["spec"]);
+    }
     let modify = call.modify(&row, facet);
     let change = |old: &Value| {
         if unconditional && facet == Facet::Main && !row.strategy.unconditional_update() {

@@ -27,6 +27,7 @@ mod services;
 mod staleness;
 mod storage;
 mod support;
+mod unparsed;
 mod validation;
 mod verbs;
 mod watches;
