@@ -297,6 +297,22 @@ async fn probes_gate_readiness_and_restart_what_hangs() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_frozen_pod_is_not_restarted_by_its_liveness_probe() {
+    let node = Node::start().await;
+    node.create(json!({"containers": [{"name": "web", "image": "web:1",
+        "livenessProbe": {"exec": {"command": ["check"]}, "periodSeconds": 1, "failureThreshold": 1}}]}))
+        .await;
+    let pod = node.wait_for_pod("ready", is_ready).await;
+    let is_killed = || node.runtime.calls().iter().any(|call| call.starts_with("stop_container"));
+    let pause = node.probe_pauses.pause(crate::spec::uid(&pod));
+    node.runtime.script_exec("web", 1);
+    tokio::time::sleep(crate::limits::FREEZE_TIMEOUT).await;
+    assert!(!is_killed());
+    drop(pause);
+    node.wait_until("it is killed", is_killed).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn readiness_is_probed_as_soon_as_the_startup_probe_succeeds() {
     let node = Node::start().await;
     let began = tokio::time::Instant::now();

@@ -57,6 +57,7 @@ struct Node {
     orders: Option<mpsc::Sender<Order>>,
     isolated: Isolated,
     measurements: Measurements,
+    probe_pauses: crate::probe::Pauses,
 }
 
 /// Pods whose policies were asked for, with their addresses and what ran then.
@@ -78,6 +79,7 @@ impl Node {
             orders: None,
             isolated: Isolated::default(),
             measurements: Measurements::kept(),
+            probe_pauses: Default::default(),
             objects,
             client,
             clock,
@@ -131,7 +133,7 @@ impl Node {
             shutting_down: watch::Sender::new(false),
             pulls: KeyedMutex::default(),
             pull_records: PullRecords::load(self.dir.path()),
-            probe_pauses: Default::default(),
+            probe_pauses: self.probe_pauses.clone(),
             probes: Arc::new(Semaphore::new(limits::PROBES_AT_ONCE_MAX)),
             facts: Facts { cgroup_v2: true, ..Facts::default() },
             node: RwLock::new(status::Node { ips: vec!["192.0.2.1".into()], runtime: "fake".into() }),
