@@ -269,6 +269,7 @@ impl Agent {
             remote_nodes.write_metrics(text);
         });
         let of = options.node_agent(socket);
+        let prober = Arc::new(node_agent::TcpProber { connection: connection.clone() });
         #[cfg(feature = "pod-logs")]
         let kept_logs = crate::kept_logs::KeptLogs::open(&options, &of)?;
         #[cfg(feature = "pod-logs")]
@@ -282,7 +283,7 @@ impl Agent {
                 Some(kept_logs) => kept_logs.attach(agent),
                 None => agent,
             };
-            let agent = agent.isolated_by(isolate.clone()).with_prober(Arc::new(node_agent::TcpProber));
+            let agent = agent.isolated_by(isolate.clone()).with_prober(prober.clone());
             Ok(agent
                 .with_volume_engine(volume_engine.clone())
                 .with_health_check(health.clone())

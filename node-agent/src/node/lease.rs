@@ -48,7 +48,13 @@ pub async fn run(shared: Arc<Shared>, prober: Option<Arc<dyn Prober>>, shutdown:
         loop {
             let began = tokio::time::Instant::now();
             let unreachable = prober.is_some().then(|| reports.borrow_and_update().clone());
-            let pause = match renew(&shared, is_owned, unreachable).await {
+            let renewed = tokio::select! {
+                biased;
+                renewed = renew(&shared, is_owned, unreachable) => renewed,
+                // The request may be stuck on the machine that is being reported.
+                _ = reports.changed() => continue,
+            };
+            let pause = match renewed {
                 Ok(lease) => {
                     assigned.send_replace(client::neighbors::assigned(&lease.metadata));
                     is_owned = lease.metadata.owner_references.is_some_and(|all| !all.is_empty());

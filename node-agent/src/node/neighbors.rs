@@ -2,9 +2,10 @@
 //!
 //! Knows only who answers. What follows from that is decided by the node lifecycle controller.
 
-use std::{collections::BTreeMap, io::ErrorKind, time::Duration};
+use std::{collections::BTreeMap, io::ErrorKind, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
+use client::grpc::Remote;
 pub use client::neighbors::Neighbor;
 use futures::{StreamExt as _, future::join_all, stream::FuturesUnordered};
 use tokio::{
@@ -21,10 +22,16 @@ use crate::limits;
 pub trait Prober: Send + Sync {
     /// One attempt. True if the machine answers, even while its agent does not run. The caller limits the time.
     async fn reaches(&self, neighbor: &Neighbor) -> bool;
+
+    /// Called once when a neighbor stops answering, before it is reported.
+    fn lost(&self, _neighbor: &Neighbor) {}
 }
 
 /// Connects to the port of the other node's agent.
-pub struct TcpProber;
+pub struct TcpProber {
+    /// The agent's connection to the API. It leaves a server on a lost machine, which could not receive the report.
+    pub connection: Arc<Remote>,
+}
 
 #[async_trait]
 impl Prober for TcpProber {
@@ -35,6 +42,10 @@ impl Prober for TcpProber {
             error,
             Some(ErrorKind::HostUnreachable | ErrorKind::NetworkUnreachable | ErrorKind::TimedOut)
         )
+    }
+
+    fn lost(&self, neighbor: &Neighbor) {
+        self.connection.avoid(neighbor.address.ip());
     }
 }
 
@@ -77,7 +88,11 @@ async fn check(prober: &dyn Prober, neighbor: Neighbor, before: Reach) -> (Neigh
     let reach = match before {
         _ if is_reached => Reach::Reached,
         Reach::Never => Reach::Never,
-        Reach::Reached | Reach::Lost => Reach::Lost,
+        Reach::Reached => {
+            prober.lost(&neighbor);
+            Reach::Lost
+        }
+        Reach::Lost => Reach::Lost,
     };
     (neighbor, reach)
 }
@@ -149,6 +164,8 @@ mod tests {
     #[tokio::test]
     async fn a_machine_whose_agent_does_not_listen_is_reached() {
         let address = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-        assert!(TcpProber.reaches(&Neighbor { name: "n2".into(), address }).await);
+        let remote = Remote::connect_with(&[format!("http://{address}")], |endpoint| endpoint.connect_lazy());
+        let prober = TcpProber { connection: Arc::new(remote.unwrap()) };
+        assert!(prober.reaches(&Neighbor { name: "n2".into(), address }).await);
     }
 }

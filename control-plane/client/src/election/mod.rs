@@ -118,7 +118,8 @@ enum Ended {
 
 impl Elector {
     /// A candidate for the plugin that has this context.
-    pub fn new(context: Context, options: Options, resources: Resources) -> Self {
+    pub fn new(mut context: Context, options: Options, resources: Resources) -> Self {
+        context.connect = resources.liveness.as_ref().map(|liveness| liveness.connect.clone());
         let objects = resources.objects.clone().unwrap_or_else(|| context.client.objects().clone());
         let lock = Lock { client: Client::new(objects), options };
         Self {
@@ -213,7 +214,9 @@ impl Elector {
                     Ok(Ok(None)) if was_new => return None,
                     Ok(Ok(None)) => {
                         failures = 0;
-                        retry.mul_f64(rand::random_range(0.8..1.0))
+                        // An unreachable holder is replaced as soon as it misses a renewal.
+                        let pause = if self.unanswered.is_unreachable() { retry / 8 } else { retry };
+                        pause.mul_f64(rand::random_range(0.8..1.0))
                     }
                     failed => {
                         if let Ok(Err(error)) = failed {

@@ -168,7 +168,7 @@ async fn a_leader_whose_machine_does_not_answer_is_replaced_once_it_misses_a_ren
     rig.unreachable.lock().insert(1);
     assert!(rig.term_within(MINUTE).await.is_none());
     leader.abort();
-    assert_eq!(rig.term_within(Duration::from_millis(6_500)).await.unwrap().port, 2);
+    assert_eq!(rig.term_within(Duration::from_millis(4_000)).await.unwrap().port, 2);
 }
 
 #[tokio::test(start_paused = true)]

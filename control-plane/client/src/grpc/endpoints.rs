@@ -3,7 +3,7 @@
 //! All calls and watches of a client use one server and leave it together (invariant C7). So a node whose Lease is renewed also
 //! hears of its pods.
 
-use std::{path::PathBuf, time::Duration};
+use std::{net::IpAddr, path::PathBuf, time::Duration};
 
 use parking_lot::RwLock;
 use tokio::{
@@ -230,6 +230,17 @@ impl Endpoints {
         state.leave(next);
     }
 
+    /// Moves to the next server if the current one has this IP address.
+    pub(super) fn avoid(&self, ip: IpAddr) {
+        let mut state = self.state.write();
+        let host = state.servers[state.current].endpoint.as_ref().and_then(|endpoint| endpoint.uri().host());
+        let is_current = host.is_some_and(|host| host.trim_matches(['[', ']']).parse::<IpAddr>() == Ok(ip));
+        if is_current && state.servers.len() > 1 {
+            let next = (state.current + 1) % state.servers.len();
+            state.leave(next);
+        }
+    }
+
     /// While no server answers, the watches of a client take turns to try, with pauses that grow with the outage. The pauses are
     /// random, which also spreads the return of many clients. The turn lasts until the guard is dropped.
     pub(super) async fn turn_to_watch(&self) -> Option<MutexGuard<'_, Instant>> {
@@ -307,6 +318,17 @@ mod tests {
         let route = endpoints.current();
         endpoints.failed(&route, fault);
         route.left.is_cancelled()
+    }
+
+    #[tokio::test]
+    async fn a_server_on_a_lost_machine_is_left_if_there_is_another() {
+        for (count, ip, is_left) in [(3, "127.0.0.1", true), (3, "127.0.0.2", false), (1, "127.0.0.1", false)]
+        {
+            let endpoints = endpoints(count);
+            let route = endpoints.current();
+            endpoints.avoid(ip.parse().unwrap());
+            assert_eq!(route.left.is_cancelled(), is_left, "{count} {ip}");
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -134,6 +134,12 @@ impl Remote {
         self.endpoints.replace(endpoints, tls)
     }
 
+    /// Reports that the machine at `ip` is unreachable. If it runs the server in use, reads and watches move to another
+    /// server without waiting for the keepalive timeout.
+    pub fn avoid(&self, ip: std::net::IpAddr) {
+        self.endpoints.avoid(ip);
+    }
+
     /// The counts of its calls, and of those of the clients that share its connections.
     pub fn metrics(&self) -> Requests {
         self.requests.clone()

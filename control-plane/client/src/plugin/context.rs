@@ -13,7 +13,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tonic::transport::Channel;
 
 use super::{Connection, PluginError, monitor::Report};
-use crate::{Client, Informers, error::chain, events::Recorder};
+use crate::{Client, Informers, election::Connect, error::chain, events::Recorder};
 
 /// What a plugin is given for one run. Cheap to clone.
 ///
@@ -26,6 +26,8 @@ pub struct Context {
     pub informers: Informers,
     /// Cancelled when the run must end: the process stops, the term is over, or a task has panicked.
     pub shutdown: CancellationToken,
+    /// Probes a TCP address from this machine. Set for elected plugins whose supervisor has a [`crate::election::Liveness`].
+    pub connect: Option<Connect>,
     /// Wakes its waiters when a leader can write again after a time in which it could not.
     pub(crate) recovered: Arc<Notify>,
     instance: Arc<str>,
@@ -64,6 +66,7 @@ impl Context {
             informers: Informers::new(objects.clone(), shutdown.clone()),
             client: Client::new(objects),
             shutdown,
+            connect: None,
             recovered: Arc::default(),
             instance: instance.into(),
             run: Run::new("plugin", None),
