@@ -63,6 +63,11 @@ pub const NODES_LATE_PERCENT: usize = 1;
 pub const NODE_GRACE_FACTOR_WHEN_LATE: u32 = 3;
 /// Time that a node has to renew its Lease on request. TCP sends a lost segment again three times within it.
 pub const NODE_ANSWER_TIMEOUT: Duration = Duration::from_millis(2500);
+/// Timeout of the controller's own probe of a node. TCP retransmits a lost SYN once within it.
+pub const NODE_PROBE_TIMEOUT: Duration = Duration::from_millis(1200);
+/// Percentage of the grace period after which a node that is confirmed down may be tainted. That is 28 s by default, so a short
+/// network outage evicts nothing, and nodes that failed at the same time are overdue by then.
+pub const NODE_DOWN_GRACE_PERCENT: u32 = 70;
 /// How often the cache of Leases is asked whether it has the controller's own write.
 pub const NODE_CACHE_POLL: Duration = Duration::from_millis(20);
 /// Leases that get other neighbors in one look, so that nodes that join or fail in crowds cause at most 200 writes a second.

@@ -6,7 +6,7 @@ use client::{Error, clock, events::EventType, refs};
 use k8s_openapi::api::core::v1::{Node, ObjectReference};
 use serde_json::json;
 
-use super::{Controller, evict, health, health::Liveness, taints, taints::Eviction};
+use super::{Controller, evict, health, health::Liveness, replacement, taints, taints::Eviction};
 use crate::{
     pods::{self, BY_NODE, Pod},
     writes::{delete_seen, if_found},
@@ -39,11 +39,19 @@ impl Controller {
         if node.spec.iter().flat_map(|s| s.taints.iter().flatten()).all(|t| t.effect != taints::NO_EXECUTE) {
             return Ok(None);
         }
-        let evictions = evict::plan(&node, &self.pods.by_index(BY_NODE, refs::name(&node)), now);
+        let is_down = eviction == Eviction::On && health::is_confirmed_down(&node);
+        let on_node = self.pods.by_index(BY_NODE, refs::name(&node));
+        let evictions = evict::plan(&node, &on_node, now, |pod| is_down && self.is_replaceable(pod));
         for pod in &evictions.now {
             self.evict(pod).await?;
         }
         Ok(evictions.next)
+    }
+
+    fn is_replaceable(&self, pod: &Pod) -> bool {
+        refs::controller_of(&pod.metadata)
+            .and_then(|owner| self.replica_sets.find(refs::namespace(pod), &owner.name)?.unpack().ok())
+            .is_some_and(|set| replacement::is_allowed(pod, &set))
     }
 
     async fn evict(&self, pod: &Arc<Pod>) -> Result<(), Error> {

@@ -19,8 +19,13 @@ pub(super) struct Evictions {
     pub(super) next: Option<Duration>,
 }
 
-/// Looks at each pod's tolerations of the node's NoExecute taints.
-pub(super) fn plan(node: &Node, pods: &[Arc<Pod>], now: Timestamp) -> Evictions {
+/// Looks at each pod's tolerations of the node's NoExecute taints. Pods that pass `is_replaced` leave at once.
+pub(super) fn plan(
+    node: &Node,
+    pods: &[Arc<Pod>],
+    now: Timestamp,
+    is_replaced: impl Fn(&Pod) -> bool,
+) -> Evictions {
     let taints: Vec<&Taint> =
         node.spec.iter().flat_map(|s| s.taints.iter().flatten()).filter(|t| t.effect == NO_EXECUTE).collect();
     let mut evictions = Evictions::default();
@@ -30,7 +35,7 @@ pub(super) fn plan(node: &Node, pods: &[Arc<Pod>], now: Timestamp) -> Evictions 
     for pod in pods.iter().filter(|p| p.metadata.deletion_timestamp.is_none()) {
         match leaves_in(pod, &taints, now) {
             None => {}
-            Some(seconds) if seconds <= 0 => evictions.now.push(pod.clone()),
+            Some(seconds) if seconds <= 0 || is_replaced(pod) => evictions.now.push(pod.clone()),
             Some(seconds) => {
                 let wait = Duration::from_secs(u64::try_from(seconds).unwrap_or(0));
                 evictions.next = Some(evictions.next.map_or(wait, |next| next.min(wait)));

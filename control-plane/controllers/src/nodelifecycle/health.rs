@@ -10,6 +10,8 @@ use k8s_openapi::api::{
 };
 
 pub(super) const READY: &str = "Ready";
+/// The reason in the conditions of a node that is [`Liveness::Unreachable`].
+const UNREACHABLE: &str = "NodeUnreachable";
 /// Conditions that a node is expected to report.
 const REPORTED: [&str; 4] = [READY, "MemoryPressure", "DiskPressure", "PIDPressure"];
 
@@ -51,13 +53,18 @@ pub(super) fn readiness(node: &Node) -> &str {
     condition(node, READY).map_or("Unknown", |c| c.status.as_str())
 }
 
+/// Whether the control plane and the node's neighbors agreed that it is down. The condition survives a change of leader.
+///
+/// A node gains nothing by writing this reason itself: it may already delete its own pods (invariant C8).
+pub(super) fn is_confirmed_down(node: &Node) -> bool {
+    condition(node, READY).is_some_and(|c| c.status == "Unknown" && c.reason.as_deref() == Some(UNREACHABLE))
+}
+
 /// The node with conditions that say that nothing is known; `None` if they say so already, or if it is alive.
 pub(super) fn marked_unknown(node: &Node, liveness: Liveness, now: Timestamp) -> Option<Node> {
     let (reason, message) = match liveness {
         Liveness::Alive => return None,
-        Liveness::Unreachable => {
-            ("NodeUnreachable", "Neither the control plane nor other nodes reach the node.")
-        }
+        Liveness::Unreachable => (UNREACHABLE, "Neither the control plane nor other nodes reach the node."),
         Liveness::Silent => ("NodeStatusUnknown", "Kubelet stopped posting node status."),
     };
     let mut node = node.clone();

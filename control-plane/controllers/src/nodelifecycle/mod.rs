@@ -12,7 +12,8 @@
 //! ```
 //!
 //! A node is lost when it has not renewed its Lease for the grace period. It is lost sooner when most of the nodes that probe it
-//! miss it, and it does not answer a request for a heartbeat. That makes it and its pods not ready, but evicts nothing sooner.
+//! miss it, and it does not answer a request for a heartbeat. Such a node is tainted sooner, and its stateless pods are
+//! then evicted without waiting for their default toleration.
 //! A renewal causes no work here: it is seen at the next look.
 
 mod apply;
@@ -20,6 +21,7 @@ mod evict;
 mod health;
 mod monitor;
 mod readiness;
+mod replacement;
 mod ring;
 mod taints;
 #[cfg(test)]
@@ -37,7 +39,7 @@ use client::{
     informer::Change,
     neighbors, refs,
 };
-use k8s_openapi::api::{coordination::v1::Lease, core::v1::Node};
+use k8s_openapi::api::{apps::v1::ReplicaSet, coordination::v1::Lease, core::v1::Node};
 use tokio::sync::Notify;
 
 use self::{
@@ -50,6 +52,7 @@ use crate::{
     Options,
     catalog::READ,
     limits,
+    packed::{self, Packed},
     pods::{self, Pod},
 };
 
@@ -62,12 +65,14 @@ struct Controller {
     nodes: Informer<Node>,
     leases: Informer<Lease>,
     pods: Informer<Pod>,
+    replica_sets: Informer<Packed<ReplicaSet>>,
     verdicts: Verdicts,
 }
 
 pub(crate) fn rights() -> Rights {
     Rights::new()
         .allow(READ, "", &["nodes", "pods"])
+        .allow(READ, "apps", &["replicasets"])
         .allow(READ, "coordination.k8s.io", &["leases"])
         .allow(&["patch"], "", &["nodes", "pods/status"])
         .allow(&["update"], "", &["nodes/status"])
@@ -82,6 +87,7 @@ pub(crate) fn start(context: &Context, options: &Options) {
         nodes: context.informers.get(),
         leases: context.informers.get(),
         pods: pods::follow(&context.informers),
+        replica_sets: packed::follow(&context.informers),
         verdicts: Verdicts::default(),
     };
     let (queue, news) = (Queue::default(), Arc::new(Notify::new()));
@@ -99,6 +105,7 @@ pub(crate) fn start(context: &Context, options: &Options) {
     });
     let watch = Arc::new(Watch {
         client: context.client.clone(),
+        connect: context.connect.clone(),
         nodes: controller.nodes.clone(),
         leases: controller.leases.clone(),
         verdicts: controller.verdicts.clone(),

@@ -9,7 +9,7 @@ use std::{
 };
 
 use api::known_bugs::{self, Bug};
-use client::refs;
+use client::{neighbors::Neighbor, refs};
 use k8s_openapi::api::{coordination::v1::Lease, core::v1::Node};
 
 use super::{
@@ -39,6 +39,8 @@ pub(super) struct Plan {
     pub(super) verdicts: BTreeMap<String, Verdict>,
     /// Nodes to ask for a heartbeat. [`Monitor::asked`] is told of each that was.
     pub(super) requests: Vec<String>,
+    /// Nodes that the controller probes itself, at most two. The results go to [`Monitor::probed`].
+    pub(super) probes: Vec<Neighbor>,
     /// Nodes whose Leases get these neighbors.
     pub(super) assignments: Vec<(String, String)>,
     /// Whether a node is about to be judged, so that the next look is soon.
@@ -67,6 +69,10 @@ struct Record {
     turn: Turn,
     /// When it was last heard after it had been overdue.
     late_at: Option<Duration>,
+    /// Whether a probe of the controller has ever succeeded. Otherwise a firewall may be in the way.
+    was_reached: bool,
+    /// Whether such a probe has failed since the last heartbeat.
+    has_failed_probe: bool,
 }
 
 /// Where a node is in the queue for the NoExecute taint.
@@ -117,6 +123,14 @@ impl Monitor {
         }
     }
 
+    /// Records the result of a probe. Returns whether the node has become a suspect.
+    pub(super) fn probed(&mut self, node: &str, is_reached: bool) -> bool {
+        let Some(record) = self.records.get_mut(node) else { return false };
+        record.was_reached |= is_reached;
+        record.has_failed_probe = record.was_reached && !is_reached;
+        record.has_failed_probe
+    }
+
     /// Looks at all nodes, which come in the order of their names. `is_current` says that a renewal made just before would be among
     /// them. Without that, there is no plan while a node is in doubt.
     pub(super) fn step(&mut self, nodes: &[Observed<'_>], is_current: bool) -> Option<Plan> {
@@ -128,6 +142,17 @@ impl Monitor {
         let ring = Ring::new(members.collect());
         let reported = if known_bugs::is_on(Bug::K7) { BTreeSet::new() } else { ring.reported() };
         let mut suspects = ring.suspects(&reported);
+        let mut probes = ring.lacking_observers();
+        probes.retain(|node| {
+            let (record, report) = (&self.records[&node.name], reported.get(node.name.as_str()).copied());
+            suspects.extend(report.filter(|_| record.has_failed_probe));
+            // Until the first success, try once per heartbeat.
+            if record.was_reached {
+                report.is_some() && !record.has_failed_probe
+            } else {
+                record.heard == self.clock
+            }
+        });
         if !suspects.is_empty() {
             let lost = self.count(nodes, |node, record| {
                 self.is_failing(node, record) || reported.contains(refs::name(node))
@@ -149,7 +174,7 @@ impl Monitor {
         let requests = self.judge(nodes, &suspects);
         self.take_turns(nodes);
         let assignments = ring.assignments().take(limits::NEIGHBOR_ASSIGNMENTS).collect();
-        Some(Plan { verdicts: self.verdicts(nodes), requests, assignments, is_in_doubt })
+        Some(Plan { verdicts: self.verdicts(nodes), requests, probes, assignments, is_in_doubt })
     }
 
     /// Notes signs of life. Afterwards the records are those of `nodes`, in the same order.
@@ -164,13 +189,24 @@ impl Monitor {
                 asked: None,
                 turn: Turn::None,
                 late_at: None,
+                was_reached: false,
+                has_failed_probe: false,
             };
             match known.remove_entry(name) {
                 Some((name, old)) if old.signs == signs => (name, old),
                 Some((name, old)) => {
                     let is_late = old.liveness == Liveness::Alive && heard - old.heard > overdue;
                     let late_at = if is_late { Some(heard) } else { old.late_at };
-                    (name, Record { asked: old.asked, turn: old.turn, late_at, ..new })
+                    (
+                        name,
+                        Record {
+                            asked: old.asked,
+                            turn: old.turn,
+                            late_at,
+                            was_reached: old.was_reached,
+                            ..new
+                        },
+                    )
                 }
                 None => (name.to_owned(), new),
             }
@@ -229,12 +265,13 @@ impl Monitor {
             limiter.refill(census.rate(lost.cluster, &self.options), step);
         }
         let mut waiting = Vec::new();
+        let down_grace = (self.grace * limits::NODE_DOWN_GRACE_PERCENT / 100).max(self.overdue);
         for ((node, _), record) in nodes.iter().zip(self.records.values_mut()) {
-            // A node that is only unreachable keeps its pods for the whole grace period.
+            let is_down = health::is_confirmed_down(node) && self.clock - record.heard > down_grace;
             let is_due = match health::readiness(node) {
                 "True" => false,
                 "False" => true,
-                _ => record.liveness == Liveness::Silent,
+                _ => is_down || record.liveness == Liveness::Silent,
             };
             record.turn = match record.turn {
                 _ if !is_due || is_halted => Turn::None,

@@ -20,6 +20,7 @@ use crate::joining::CONTROL_PLANE;
 /// A node that takes part.
 pub(super) struct Member<'a> {
     name: &'a str,
+    address: SocketAddr,
     /// How it is written in the assignments of others.
     entry: String,
     assigned: &'a str,
@@ -38,6 +39,7 @@ impl<'a> Member<'a> {
         let address = SocketAddr::new(ip, u16::try_from(endpoint.map_or(0, |e| e.port)).ok()?);
         Some(Self {
             name,
+            address,
             entry: Neighbor { name: name.to_owned(), address }.to_string(),
             assigned,
             unreachable,
@@ -108,6 +110,15 @@ impl<'a> Ring<'a> {
         suspects
     }
 
+    /// The nodes whose only observer is not a server. The controller acts as their second observer.
+    pub(super) fn lacking_observers(&self) -> Vec<Neighbor> {
+        let members = self.members.iter().enumerate();
+        members
+            .filter(|(at, _)| self.width == 1 && !self.member(at + 1).is_server)
+            .map(|(_, member)| Neighbor { name: member.name.to_owned(), address: member.address })
+            .collect()
+    }
+
     fn targets(&self, at: usize) -> impl Iterator<Item = &Member<'a>> {
         (1..=self.width).map(move |ahead| self.member(at + ahead))
     }
@@ -125,6 +136,7 @@ mod tests {
     fn suspects(reports: &[&'static str]) -> String {
         let member = |(name, unreachable): (&'static str, &&'static str)| Member {
             name,
+            address: ([192, 0, 2, 1], 10250).into(),
             entry: String::new(),
             assigned: "",
             unreachable,

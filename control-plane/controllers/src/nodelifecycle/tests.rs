@@ -1,14 +1,20 @@
 //! The controller on an API server in memory, with nodes that only renew their Leases and probe their neighbors.
 
-use std::{collections::BTreeSet, ops::Range, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, io, net::SocketAddr, ops::Range, sync::Arc, time::Duration};
 
 use api::objects::PatchType;
 use client::{Client, fake, neighbors, refs};
+use futures::FutureExt as _;
 use jiff::Timestamp;
 use k8s_openapi::{
-    api::{coordination::v1::Lease, core::v1::Node},
+    api::{
+        apps::v1::ReplicaSet,
+        coordination::v1::Lease,
+        core::v1::{Node, Pod},
+    },
     apimachinery::pkg::apis::meta::v1::MicroTime,
 };
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::{LEASES, health, taints};
@@ -33,7 +39,27 @@ struct Cluster {
     /// The request for a heartbeat that each node has answered.
     answered: Vec<Option<String>>,
     second: usize,
-    _controller: Running,
+    /// The IP addresses that the controller's probes do not reach.
+    unreachable: Arc<Mutex<BTreeSet<String>>>,
+    controller: Running,
+}
+
+fn start_controller(objects: &fake::Objects, unreachable: Arc<Mutex<BTreeSet<String>>>) -> Running {
+    let mut running = Running::new(objects);
+    running.connect = Some(Arc::new(move |address: SocketAddr| {
+        if unreachable.lock().contains(&address.ip().to_string()) {
+            std::future::pending::<io::Result<()>>().boxed()
+        } else {
+            std::future::ready(Err(io::ErrorKind::ConnectionRefused.into())).boxed()
+        }
+    }));
+    let all = crate::all(crate::Options::default()).unwrap();
+    running.start(all.into_iter().find(|plugin| plugin.name() == "nodelifecycle").unwrap());
+    running
+}
+
+fn tolerations(seconds: i64) -> Value {
+    json!([{"key": taints::UNREACHABLE, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": seconds}])
 }
 
 impl Cluster {
@@ -55,15 +81,44 @@ impl Cluster {
             let lease = json!({"metadata": {"name": at.to_string(), "namespace": LEASES}});
             client.create::<Lease>(&serde_json::from_value(lease).unwrap()).await.unwrap();
         }
-        let controller = Running::only(&objects, "nodelifecycle");
+        let unreachable = Arc::new(Mutex::new(BTreeSet::new()));
+        let controller = start_controller(&objects, unreachable.clone());
         let (states, answered) = (vec![State::Well; nodes], vec![None; nodes]);
-        let mut cluster = Self { objects, client, states, answered, second: 0, _controller: controller };
+        let mut cluster = Self { objects, client, states, answered, second: 0, unreachable, controller };
         cluster.run(12).await;
         cluster
     }
 
     fn set(&mut self, nodes: Range<usize>, state: State) {
         self.states[nodes].fill(state);
+        let dead = (0..self.states.len()).filter(|at| self.states[*at] == State::Dead);
+        *self.unreachable.lock() = dead.map(|at| format!("192.0.2.{at}")).collect();
+    }
+
+    fn change_leader(&mut self) {
+        drop(std::mem::replace(
+            &mut self.controller,
+            start_controller(&self.objects, self.unreachable.clone()),
+        ));
+    }
+
+    /// Creates a ReplicaSet with this pod spec, and one pod whose toleration lasts `seconds`.
+    async fn add_replica(&self, name: &str, node: usize, mut spec: Value, seconds: i64) {
+        spec["containers"] = json!([]);
+        let mut metadata = json!({"namespace": "ns", "name": name});
+        let set = json!({"metadata": metadata, "spec": {"selector": {}, "template": {"spec": spec}}});
+        let set = self.client.create::<ReplicaSet>(&serde_json::from_value(set).unwrap()).await.unwrap();
+        metadata["ownerReferences"] = json!([refs::controller_reference(&set)]);
+        spec["nodeName"] = json!(node.to_string());
+        spec["tolerations"] = tolerations(seconds);
+        let pod = json!({"metadata": metadata, "spec": spec});
+        self.client.create::<Pod>(&serde_json::from_value(pod).unwrap()).await.unwrap();
+    }
+
+    /// The names of the pods that have not been evicted.
+    async fn pods(&self) -> Vec<String> {
+        let pods = self.client.list::<Pod>("ns", "").await.unwrap();
+        pods.iter().filter(|pod| !refs::is_terminating(*pod)).map(|pod| refs::name(pod).to_owned()).collect()
     }
 
     async fn run(&mut self, seconds: usize) {
@@ -217,15 +272,15 @@ async fn nodes_that_come_back_slowly_are_waited_for() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_dead_node_is_not_ready_within_seconds_and_emptied_no_sooner() {
+async fn a_dead_node_is_not_ready_within_seconds_and_tainted_before_its_grace_period_ends() {
     for (nodes, dead) in [(2, 1), (3, 1), (50, 5)] {
         let mut cluster = Cluster::start(nodes).await;
         cluster.set(0..dead, State::Dead);
         cluster.run(5).await;
         assert_eq!(cluster.lost().await, (dead, 0), "of {nodes}");
-        cluster.run(24).await;
+        cluster.run(9).await;
         assert_eq!(cluster.lost().await, (dead, 0));
-        cluster.run(25).await;
+        cluster.run(19).await;
         assert!(cluster.lost().await.1 > 0);
         cluster.set(0..dead, State::Well);
         cluster.run(2).await;
@@ -259,4 +314,69 @@ async fn a_healthy_cluster_causes_no_write_but_its_renewals() {
     let before = cluster.objects.revision();
     cluster.run(60).await;
     assert_eq!(cluster.objects.revision() - before, 20 * 6);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_stateless_replicas_with_the_default_toleration_are_replaced_early() {
+    for leader_changes_after in [None, Some(0), Some(6)] {
+        let mut cluster = Cluster::start(3).await;
+        let volume = |kind: &str, source: Value| json!({"volumes": [{"name": "v", kind: source}]});
+        let pods = [
+            ("claim", volume("persistentVolumeClaim", json!({"claimName": "c"})), 300),
+            ("edited", json!({}), 600),
+            ("explicit", json!({"tolerations": tolerations(300)}), 300),
+            ("host", volume("hostPath", json!({"path": "/srv"})), 300),
+            ("ordinal", json!({}), 300),
+            ("web", volume("emptyDir", json!({})), 300),
+        ];
+        for (name, spec, seconds) in pods {
+            cluster.add_replica(name, 0, spec, seconds).await;
+        }
+        let owner = json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "ordinal", "uid": "u", "controller": true});
+        let patch = json!({"metadata": {"ownerReferences": [owner]}});
+        cluster.client.merge::<Pod>("ns", "ordinal", &patch).await.unwrap();
+        cluster.set(0..1, State::Dead);
+        if let Some(seconds) = leader_changes_after {
+            cluster.run(seconds).await;
+            cluster.change_leader();
+        }
+        cluster.run(14).await;
+        assert_eq!(cluster.pods().await.len(), 6);
+        cluster.run(19).await;
+        assert_eq!(cluster.pods().await, ["claim", "edited", "explicit", "host", "ordinal"]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn early_replacement_needs_the_neighbors_and_obeys_the_rate_and_the_halt() {
+    // Dead nodes, nodes that only stop renewing, seconds, and evicted pods.
+    for (dead, mute, seconds, evicted) in [(0, 1, 90, 0..=0), (4, 0, 36, 1..=2), (1, 11, 90, 0..=0)] {
+        let mut cluster = Cluster::start(20).await;
+        for node in 0..4 {
+            cluster.add_replica(&format!("web-{node}"), node, json!({}), 300).await;
+        }
+        cluster.set(0..dead, State::Dead);
+        cluster.set(dead..dead + mute, State::Mute);
+        cluster.run(seconds).await;
+        let left = cluster.pods().await;
+        assert!(evicted.contains(&(4 - left.len())), "{dead} dead, {mute} mute: {left:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_controller_verifies_the_report_of_an_only_observer() {
+    let cases = [(State::Dead, false, 1), (State::Mute, false, 0), (State::Mute, true, 0)];
+    for (state, has_firewall, lost) in cases {
+        let mut cluster = Cluster::labeled(2, |_| json!({})).await;
+        cluster.set(0..1, state);
+        cluster.set(1..2, State::Lying);
+        if has_firewall {
+            cluster.unreachable.lock().insert("192.0.2.0".to_owned());
+            cluster.change_leader();
+        }
+        for seconds in [6, 8] {
+            cluster.run(seconds).await;
+            assert_eq!(cluster.lost().await, (lost, 0), "firewall: {has_firewall}");
+        }
+    }
 }

@@ -1,11 +1,12 @@
 //! Looks at all nodes again and again, and hands the monitor's verdicts to the workers.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, io::ErrorKind, sync::Arc, time::Duration};
 
 use client::{
     Client, Error, Informer, ObjectKey, Queue, clock,
+    election::Connect,
     error::chain,
-    neighbors,
+    neighbors::{self, Neighbor},
     protected::{self, HEARTBEATS},
     refs,
 };
@@ -33,6 +34,7 @@ pub(super) type Verdicts = Arc<Mutex<BTreeMap<String, Verdict>>>;
 
 pub(super) struct Watch {
     pub(super) client: Client,
+    pub(super) connect: Option<Connect>,
     pub(super) nodes: Informer<Node>,
     pub(super) leases: Informer<Lease>,
     pub(super) verdicts: Verdicts,
@@ -56,7 +58,7 @@ impl Watch {
                 continue;
             };
             is_in_doubt = plan.is_in_doubt;
-            let is_busy = is_in_doubt || !plan.assignments.is_empty();
+            let mut is_busy = is_in_doubt || !plan.assignments.is_empty();
             let began = Instant::now();
             self.publish(plan.verdicts);
             for node in self.request_heartbeats(plan.requests).await {
@@ -65,6 +67,7 @@ impl Watch {
             // A node cannot answer before it is asked, so the time of these writes is no silence. But it may have been an outage.
             since = if began.elapsed() < limits::NODE_LOOK_OUTAGE { Instant::now() } else { began };
             self.assign(plan.assignments).await;
+            is_busy |= self.probe(&mut monitor, &plan.probes).await;
             planned = if is_busy { limits::NODE_LOOK_MIN } else { self.period };
             sleep(limits::NODE_LOOK_MIN).await;
             if !is_busy {
@@ -86,6 +89,19 @@ impl Watch {
             observed.push((node, leases.next_if(|lease| refs::name(*lease) == name)));
         }
         monitor.step(&observed, is_current)
+    }
+
+    /// Returns whether a node has become a suspect. A refused connection shows that the machine is up.
+    async fn probe(&self, monitor: &mut Monitor, nodes: &[Neighbor]) -> bool {
+        let Some(connect) = &self.connect else { return false };
+        let mut has_suspect = false;
+        for node in nodes {
+            let outcome = timeout(limits::NODE_PROBE_TIMEOUT, connect(node.address)).await;
+            let error = outcome.map(|connected| connected.err().map(|error| error.kind()));
+            has_suspect |=
+                monitor.probed(&node.name, matches!(error, Ok(None | Some(ErrorKind::ConnectionRefused))));
+        }
+        has_suspect
     }
 
     /// Returns when a Lease could be written and has come back through the cache. A read would not show a store that refuses writes.

@@ -11,7 +11,7 @@ use api::{
 };
 use async_trait::async_trait;
 use bytes::Bytes;
-use client::{Context, Informers, Plugin, Rights, fake};
+use client::{Context, Informers, Plugin, Rights, election::Connect, fake};
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
@@ -22,6 +22,7 @@ pub(crate) struct Running {
     objects: fake::Objects,
     /// Shared by all controllers, as in a server, and not restricted. With `None` each lists under its own rights.
     pub(crate) informers: Option<Informers>,
+    pub(crate) connect: Option<Connect>,
     shutdown: CancellationToken,
     refused: Arc<Mutex<BTreeSet<String>>>,
 }
@@ -30,7 +31,7 @@ impl Running {
     pub(crate) fn new(objects: &fake::Objects) -> Self {
         let shutdown = CancellationToken::new();
         let informers = Some(Informers::new(Arc::new(objects.clone()), shutdown.clone()));
-        Self { objects: objects.clone(), informers, shutdown, refused: Arc::default() }
+        Self { objects: objects.clone(), informers, connect: None, shutdown, refused: Arc::default() }
     }
 
     /// Starts one controller with the default options.
@@ -50,6 +51,7 @@ impl Running {
             refused: self.refused.clone(),
         };
         let mut context = Context::new(Arc::new(objects), "test", self.shutdown.clone());
+        context.connect.clone_from(&self.connect);
         if let Some(shared) = &self.informers {
             context.informers = shared.separate();
         }
