@@ -238,8 +238,8 @@ impl Default for Options {
             memory_swap: node_agent::MemorySwap::default(),
             image_credential_provider_config: None,
             image_credential_provider_bin_dir: None,
-            shutdown_grace_period_seconds: 0,
-            shutdown_grace_period_critical_pods_seconds: 0,
+            shutdown_grace_period_seconds: 40,
+            shutdown_grace_period_critical_pods_seconds: 10,
         }
     }
 }

@@ -55,6 +55,7 @@ impl Registrar {
         info!(node = options.node_name, "registered");
         let mut last: Option<(NodeStatus, jiff::Timestamp)> = None;
         let mut devices = self.shared.devices.changes();
+        let mut shutting_down = self.shared.shutting_down.subscribe();
         let mut changes = self.shared.own_node.changes();
         loop {
             let pause = match Box::pin(self.update(&mut last)).await {
@@ -85,6 +86,8 @@ impl Registrar {
                 // Pods wait for the Node to say which volumes they use.
                 () = self.shared.csi.changed() => {}
                 () = devices.next() => {}
+                // Otherwise the replacements of terminated pods are scheduled here and rejected.
+                _ = shutting_down.changed() => {}
             }
         }
     }

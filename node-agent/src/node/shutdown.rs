@@ -3,12 +3,13 @@
 //! The machine shuts down: pods end first, in their own time.
 //!
 //! systemd waits for whoever holds a lock, and says on its bus when a shutdown begins. Its own programs do both, so that nothing here speaks that
-//! protocol: `systemd-inhibit` holds the lock for as long as `busctl` listens. Off unless the options give pods time, as upstream.
+//! protocol: `systemd-inhibit` holds the lock for as long as `busctl` listens. Does nothing without systemd.
 
-use std::{fs, io, process::Stdio, sync::Arc, time::Duration};
+use std::{fs, io, path::Path, process::Stdio, sync::Arc, time::Duration};
 
 use client::Informer;
 use k8s_openapi::api::core::v1::Pod;
+use rustix::process::{Signal, set_parent_process_death_signal};
 use tokio::{
     io::{AsyncBufReadExt, BufReader},
     process::{Child, Command},
@@ -28,8 +29,8 @@ use crate::{
 /// Where systemd's login manager is on the bus.
 const LOGIN: [&str; 3] =
     ["org.freedesktop.login1", "/org/freedesktop/login1", "org.freedesktop.login1.Manager"];
-/// Where it reads how long a lock may delay a shutdown.
-const SETTINGS: &str = "/etc/systemd/logind.conf.d/99-kontiki.conf";
+/// The logind drop-in that sets how long a lock may delay a shutdown.
+pub const SETTINGS: &str = "/etc/systemd/logind.conf.d/99-kontiki.conf";
 
 /// Waits for shutdowns until the agent ends.
 pub async fn run(
@@ -39,10 +40,11 @@ pub async fn run(
     shutdown: CancellationToken,
 ) {
     let period = shared.options.shutdown_grace_period;
-    if period.is_zero() {
+    if period.is_zero() || !Path::new("/run/systemd/system").exists() {
         return shutdown.cancelled().await;
     }
     let work = async {
+        let mut has_warned = false;
         loop {
             match wait_for_shutdown(period).await {
                 // The lock is let go when this is dropped, and the machine goes on.
@@ -51,11 +53,15 @@ pub async fn run(
                     shared.shutting_down.send_replace(true);
                     stop_all(&shared, &pods, &orders).await;
                 }
-                Err(e) => warn!(error = %e, "graceful node shutdown is unavailable"),
+                Err(_) if has_warned => {}
+                Err(e) => {
+                    has_warned = true;
+                    warn!(error = %e, "graceful node shutdown is unavailable");
+                }
             }
             tokio::time::sleep(limits::SHUTDOWN_RETRY).await;
             // Whoever is still here after that called the shutdown off.
-            shared.shutting_down.send_replace(false);
+            shared.shutting_down.send_if_modified(std::mem::take);
         }
     };
     shutdown.run_until_cancelled(work).await;
@@ -63,15 +69,25 @@ pub async fn run(
 
 async fn wait_for_shutdown(period: Duration) -> io::Result<Child> {
     allow_delay(period).await?;
-    let mut child = Command::new("systemd-inhibit")
+    // Any local user can emit a signal with this name, so the sender must match too.
+    let [sender, _, interface] = LOGIN;
+    let mut command = Command::new("systemd-inhibit");
+    command
         .args(["--what=shutdown", "--mode=delay", "--who=kontiki", "--why=Pods need time to end"])
         .args(["busctl", "--system", "--json=short", "monitor"])
-        .arg(format!("--match=type='signal',interface='{}',member='PrepareForShutdown'", LOGIN[2]))
+        .arg(format!(
+            "--match=type='signal',sender='{sender}',interface='{interface}',member='PrepareForShutdown'"
+        ))
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::null())
-        .kill_on_drop(true)
-        .spawn()?;
+        .kill_on_drop(true);
+    // The service has `KillMode=process`, so the lock of a killed agent would stay and delay every shutdown.
+    #[expect(unsafe_code, reason = "the closure only makes a system call")]
+    unsafe {
+        command.pre_exec(|| set_parent_process_death_signal(Some(Signal::KILL)).map_err(io::Error::from));
+    }
+    let mut child = command.spawn()?;
     let output = child.stdout.take().ok_or_else(|| io::Error::other("systemd-inhibit has no output"))?;
     let mut lines = BufReader::new(output).lines();
     while let Some(line) = lines.next_line().await? {
@@ -102,7 +118,7 @@ async fn allow_delay(period: Duration) -> io::Result<()> {
     if present >= period {
         return Ok(());
     }
-    if let Some(folder) = std::path::Path::new(SETTINGS).parent() {
+    if let Some(folder) = Path::new(SETTINGS).parent() {
         fs::create_dir_all(folder)?;
     }
     durable_file::Options::new().mode(0o644).write(
@@ -117,6 +133,8 @@ async fn allow_delay(period: Duration) -> io::Result<()> {
 async fn stop_all(shared: &Shared, pods: &Informer<Pod>, orders: &mpsc::Sender<Order>) {
     let options = &shared.options;
     let last = options.shutdown_grace_period_critical_pods.min(options.shutdown_grace_period);
+    // A period shorter than the default share of critical pods must not leave the others without time.
+    let last = if last == options.shutdown_grace_period { last / 4 } else { last };
     let statics = shared.statics.read().values().cloned().collect::<Vec<_>>();
     let all = pods.list().into_iter().chain(statics).filter(|pod| shared.allocations.holds(spec::uid(pod)));
     let (critical, ordinary): (Vec<_>, Vec<_>) = all.partition(|pod| spec::is_critical(pod));

@@ -286,6 +286,7 @@ fn remove_files(config: &Config, unit: &Path, progress: &(dyn Fn(&str) + Sync)) 
     for path in [unit, upgrade::DIRECTORY.as_ref(), RUN_DIR.as_ref(), config::KUBECONFIG.as_ref()] {
         data_dir::remove(path)?;
     }
+    data_dir::remove(node_agent::node::shutdown::SETTINGS.as_ref())?;
     // A symlink may lead into the operator's repository, where the file must stay.
     data_dir::remove(if config_dir.is_symlink() { config_dir } else { config::FILE.as_ref() })?;
     for dir in [config_dir.join("manifests"), config::ADDITIONS.into(), config_dir.into()] {

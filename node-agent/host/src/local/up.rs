@@ -414,6 +414,8 @@ fn start_agent(
             ("nodefs.available".into(), "400Mi".into()),
         ]
         .into(),
+        // A trial cluster does not change the logind settings of its machine.
+        shutdown_grace_period_seconds: 0,
         ..agent::Options::default()
     };
     let config = write_config(&dir, &options)?;
