@@ -2,7 +2,7 @@
 //!
 //! Set-up is idempotent: it runs once at start, again after an agent restart, and whenever a source changed.
 //! Layout, below the pod's directory: `volumes/kubernetes.io~<plugin>/<volume name>`. For claims that may be a link to where the
-//! data is, so that removing the pod's directory can never remove data.
+//! data is, so that removing the pod's directory can never remove data. Local volumes are also mounted at the kubelet's path.
 
 pub mod atomic;
 pub mod certificate;
@@ -10,6 +10,7 @@ pub mod csi;
 mod error;
 mod fill;
 pub mod host;
+mod kubelet_layout;
 pub mod local;
 pub mod mounts;
 pub mod payload;
@@ -276,7 +277,11 @@ fn set_up_one(
         }
         Work::Image => Ok(()),
         Work::Host { path, r#type } => host::check(path, r#type),
-        Work::Persistent(source) => persistent::set_up(kernel, at, source, ownership),
+        Work::Persistent(source) => {
+            persistent::set_up(kernel, at, source, ownership)?;
+            kubelet_layout::mount(kernel, at);
+            Ok(())
+        }
     }
 }
 

@@ -19,7 +19,7 @@ use k8s_openapi::api::core::v1::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{ClaimError, Error, Failure, Work, csi, host, local, make_dir};
+use super::{ClaimError, Error, Failure, Work, csi, host, kubelet_layout, local, make_dir};
 use crate::{limits, shared::Shared, spec, sys::Kernel};
 
 /// The directory, below a pod's volumes, of those that are claims.
@@ -107,6 +107,7 @@ pub async fn works(
     let look = move || {
         let settled =
             places.into_iter().filter(|(_, at)| is_settled(&*kernel, at) && !unlink_if_lost(at, &ours));
+        let settled = settled.inspect(|(_, at)| kubelet_layout::restore(&*kernel, at, &ours));
         settled.map(|(name, _)| name).collect::<BTreeSet<_>>()
     };
     let settled = tokio::task::spawn_blocking(look).await.unwrap_or_default();
@@ -147,6 +148,12 @@ async fn provide(
         ));
         let opened = tokio::time::timeout(limits::REFERENCE_TIMEOUT, open).await;
         opened.map_err(|_| Error::ClaimTimeout(claim))?.map_err(Box::new)?;
+    }
+    if matches!(source, Source::Directory { .. } | Source::Local { .. }) {
+        let at = super::path(&shared.options.pod_dir(spec::uid(pod)), volume);
+        let name = PathBuf::from(refs::name(&found));
+        let record = move || kubelet_layout::record(&at, &name).map_err(|e| Error::File(at.clone(), e));
+        tokio::task::spawn_blocking(record).await??;
     }
     Ok(source)
 }

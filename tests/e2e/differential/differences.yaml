@@ -19,9 +19,11 @@ intended:
   - 'kubelet /(volumes|plugins\S*|volume-subpaths\S*): .* => \(absent\)'
   - 'kubelet /(resources.json|subpaths\S*): \(absent\) => .*'
   - "kubelet /volumes/\\S+: -rwxr-xr-x 0:0 '' => -rw-r--r-- 0:0 ''"
-- reason: A local volume is a link and not a mount in the pod's directory, so that removing the directory cannot remove data.
+- reason: The agent also keeps a link for each claim, so that it can restart a pod without the API. Access is restricted at /var/lib/kubelet/pods.
   shapes: claim.*
-  lines: ['kubelet /volumes/kubernetes.io~(local-volume|persistent-volume-claim).*']
+  lines:
+  - 'kubelet /volumes/kubernetes.io~persistent-volume-claim\S*: \(absent\) => .*'
+  - 'kubelet /volumes/kubernetes.io~local-volume: drwxr-x--- 0:0 => drwxr-xr-x 0:0'
 - reason: We apply the group in an image's USER, as Docker and the OCI specification do. The reference ignores it.
   shapes: image-user-(app-extra|app-7|1000-extra|1234-5678|0-7|only-group|repeated|app-missing)
   lines: ['process (Gid|Groups): .* => (7|2000|5678)\b.*', 'outcome: Running => CreateContainerError']

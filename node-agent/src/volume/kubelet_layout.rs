@@ -1,0 +1,104 @@
+//! Bind-mounts local volumes at the kubelet's path, `volumes/kubernetes.io~local-volume/<PersistentVolume name>`.
+//!
+//! Backup tools such as Velero look there. Containers use the claim's own entry, so they do not depend on this mount.
+//! [`super::tear_down`] unmounts it, and [`crate::sys::tree::remove`] never crosses a mount (invariant D1).
+
+use std::{
+    fs, io,
+    os::{fd::AsFd, unix::fs::symlink},
+    path::{Path, PathBuf},
+};
+
+use tracing::warn;
+
+use super::ignore_missing;
+use crate::sys::Kernel;
+
+/// Stores the PersistentVolume's name beside the claim's entry `at`, so the mount can be restored after a reboot without the API.
+pub(super) fn record(at: &Path, name: &Path) -> io::Result<()> {
+    at.parent().map_or(Ok(()), fs::create_dir_all)?;
+    ignore_missing(fs::remove_file(record_path(at)))?;
+    symlink(name, record_path(at))
+}
+
+/// Restores the mount for a claim that is already set up. `ours` holds the volumes that the agent provisions.
+pub(super) fn restore(kernel: &dyn Kernel, at: &Path, ours: &Path) {
+    // Pods of an earlier version have no record, but these directories are named after their volumes.
+    let provisioned = fs::read_link(at).ok().filter(|target| target.parent() == Some(ours));
+    match provisioned {
+        Some(target) => mount_as(kernel, at, &target),
+        None => mount(kernel, at),
+    }
+}
+
+/// Mounts the claim's entry `at` if it has a record. Idempotent. A failure is logged and does not stop the pod.
+pub(super) fn mount(kernel: &dyn Kernel, at: &Path) {
+    if let Ok(name) = fs::read_link(record_path(at)) {
+        mount_as(kernel, at, &name);
+    }
+}
+
+fn mount_as(kernel: &dyn Kernel, at: &Path, name: &Path) {
+    let (Some(volumes), Some(name)) = (at.ancestors().nth(2), name.file_name()) else { return };
+    let point = volumes.join("kubernetes.io~local-volume").join(name);
+    if let Err(error) = bind(kernel, at, &point) {
+        warn!(path = %point.display(), %error, "cannot mount a local volume for backup tools");
+        // A backup of the empty mount point would appear to succeed.
+        let _ = fs::remove_dir(&point);
+    }
+}
+
+fn bind(kernel: &dyn Kernel, at: &Path, point: &Path) -> io::Result<()> {
+    if kernel.is_mount_point(point)? {
+        return Ok(());
+    }
+    let source = fs::File::open(at)?;
+    fs::create_dir_all(point)?;
+    kernel.bind(source.as_fd(), point)
+}
+
+/// The name of a pod's volume cannot contain a dot, and that of a PersistentVolume cannot contain a tilde.
+fn record_path(at: &Path) -> PathBuf {
+    at.with_extension("pv~name")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::sys::{kernel::Linux, tree};
+
+    #[tokio::test]
+    async fn a_local_volume_is_mounted_under_its_name_and_outlives_the_pod_directory() {
+        if !rustix::process::geteuid().is_root() {
+            return test_support::skip("root");
+        }
+        // The second pod was started by an earlier version.
+        for (source, has_record) in [("disk", true), ("volumes/pv", false)] {
+            let dir = tempfile::tempdir().unwrap();
+            let [pod, ours, data] = ["pod", "volumes", source].map(|name| dir.path().join(name));
+            let at = pod.join("volumes/kubernetes.io~persistent-volume-claim/data");
+            fs::create_dir_all(at.parent().unwrap()).unwrap();
+            fs::create_dir_all(&data).unwrap();
+            fs::write(data.join("row"), "1").unwrap();
+            symlink(&data, &at).unwrap();
+            if has_record {
+                record(&at, Path::new("pv")).unwrap();
+            }
+            let point = pod.join("volumes/kubernetes.io~local-volume/pv");
+            restore(&Linux, &at, &ours);
+            // A reboot removes the mount.
+            Linux.unmount(&point).unwrap();
+            restore(&Linux, &at, &ours);
+            restore(&Linux, &at, &ours);
+            assert_eq!(Linux.mounts_below(&pod).unwrap().len(), 1);
+            assert!(point.join("row").exists());
+
+            assert!(tree::remove(&pod).is_err());
+            crate::volume::tear_down(Arc::new(Linux), pod.clone()).await.unwrap();
+            tree::remove(&pod).unwrap();
+            assert!(data.join("row").exists());
+        }
+    }
+}
