@@ -41,7 +41,8 @@ pub struct Options {
     /// Milliseconds for which the log also keeps what a member lacks that does not answer; 60 000, enough for
     /// a restart. After that the member may need a snapshot.
     pub log_keep_absent_ms: u64,
-    /// Memory for the newest entries in bytes; 64 MiB. Replication to members that keep up reads nothing else.
+    /// Memory for the newest entries in bytes; 64 MiB, of which committed entries take at most a sixteenth.
+    /// Replication to members that keep up reads nothing else.
     pub log_cache_bytes: usize,
     /// Size of one segment of the log in bytes; 16 MiB. The space of the log is freed in whole segments. The
     /// newest one grows to this size in steps.

@@ -5,6 +5,9 @@ use std::collections::VecDeque;
 use crate::log::entry::Entry;
 use crate::record::{LogId, Vote};
 
+/// Committed entries are evicted once the cache exceeds its bound divided by this. Only a lagging member still needs them.
+const COMMITTED_DIVISOR: usize = 16;
+
 /// The entries in it have no gap, up to `last` (S6).
 #[derive(Default)]
 pub(super) struct Memory {
@@ -76,11 +79,13 @@ impl Memory {
     }
 
     fn evict(&mut self) {
-        while self.bytes > self.bytes_max {
-            match self.entries.front() {
-                Some(entry) if entry.id.index < self.written => self.pop_front(),
-                _ => break,
+        while let Some(index) = self.entries.front().map(|entry| entry.id.index) {
+            let is_committed = self.committed.is_some_and(|committed| index <= committed.index);
+            let bytes_max = if is_committed { self.bytes_max / COMMITTED_DIVISOR } else { self.bytes_max };
+            if index >= self.written || self.bytes <= bytes_max {
+                break;
             }
+            self.pop_front();
         }
     }
 
@@ -201,5 +206,15 @@ mod tests {
         let memory = log(1 << 20, 0..5);
         let gap = |indexes: &[u64]| memory.first_gap(&entries(indexes)).map(|entry| entry.id.index);
         assert_eq!([gap(&[]), gap(&[5, 6]), gap(&[6, 7]), gap(&[5, 7])], [None, None, Some(6), Some(7)]);
+    }
+
+    #[test]
+    fn committed_entries_take_a_fraction_of_the_cache() {
+        let mut memory = log(log(0, 0..2).bytes * COMMITTED_DIVISOR, 0..10);
+        for (committed, written, cached_from) in [(3, 2, 2), (3, 10, 4), (9, 10, 8)] {
+            memory.committed = Some(LogId { term: 1, index: committed });
+            memory.written_below(written);
+            assert_eq!(memory.cached_from(), cached_from);
+        }
     }
 }
