@@ -6,6 +6,10 @@ use std::time::Duration;
 /// the Raft log, times [`ENGINE_MEMTABLES_MAX`].
 pub const ENGINE_MEMTABLE_BYTES: usize = 32 << 20;
 
+/// Bytes of one memtable of blobs. Their tables are never merged, so a larger one gains little. A smaller one would flush the
+/// keys too often, because both column families are flushed together.
+pub const ENGINE_BLOB_MEMTABLE_BYTES: usize = 16 << 20;
+
 /// Bytes of a version's record from which on the engine stores most of it as a blob, apart from its key. For shorter
 /// ones, a second read and a second key cost more than what compactions write again. May be lowered, but not raised: a
 /// deletion looks for a blob only from this size on.

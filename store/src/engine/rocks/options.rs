@@ -41,6 +41,7 @@ pub(super) fn of_keys(cache: &Cache) -> Result<Options, rocksdb::Error> {
 /// Of the column family of blobs. There are no filters: a blob that is read exists, and the tables do not overlap.
 pub(super) fn of_blobs(cache: &Cache) -> Result<Options, rocksdb::Error> {
     let mut options = common_options()?;
+    options.set_write_buffer_size(limits::ENGINE_BLOB_MEMTABLE_BYTES);
     let mut table = table_options(cache);
     // Partitioned, so that a read of one value need not read the index of a whole table.
     table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
