@@ -11,6 +11,8 @@
 //! | 4 | 2 | how much to copy |
 //! | 6 | n | the literal |
 
+use std::ops::Range;
+
 /// Bytes by which a place of the base is found again. JSON repeats shorter runs too often.
 const WINDOW: usize = 16;
 /// Every so many bytes of the base are indexed.
@@ -50,17 +52,31 @@ pub(crate) fn encode(base: &[u8], text: &[u8], bytes_max: usize) -> Option<Box<[
 /// The text from which [`encode`] made `delta` with this base.
 pub(crate) fn decode(base: &[u8], delta: &[u8]) -> Vec<u8> {
     let mut text = Vec::with_capacity(text_len(delta));
-    let mut rest = &delta[2..];
-    while let Some((head, tail)) = rest.split_first_chunk::<6>() {
-        let (literal, next) = tail.split_at(number(head));
-        text.extend_from_slice(literal);
-        text.extend_from_slice(&base[number(&head[2..])..][..number(&head[4..])]);
-        rest = next;
-    }
+    append(&mut text, base, delta, 0..text_len(delta));
     text
 }
 
-/// The length of that text.
+/// Appends the part of that text that lies in `range`.
+pub(crate) fn append(out: &mut Vec<u8>, base: &[u8], delta: &[u8], mut range: Range<usize>) {
+    let mut rest = &delta[2..];
+    while !range.is_empty()
+        && let Some((head, tail)) = rest.split_first_chunk::<6>()
+    {
+        let (literal, next) = tail.split_at(number(head));
+        for piece in [literal, &base[number(&head[2..])..][..number(&head[4..])]] {
+            out.extend_from_slice(clip(piece, &range));
+            range = range.start.saturating_sub(piece.len())..range.end.saturating_sub(piece.len());
+        }
+        rest = next;
+    }
+}
+
+/// The part of `bytes` that lies in `range`.
+pub(crate) fn clip<'a>(bytes: &'a [u8], range: &Range<usize>) -> &'a [u8] {
+    bytes.get(range.start..range.end.min(bytes.len())).unwrap_or_default()
+}
+
+/// The length of the text that a delta encodes.
 pub(crate) fn text_len(delta: &[u8]) -> usize {
     number(delta)
 }
@@ -117,6 +133,10 @@ mod tests {
                 text.splice(from..to, new);
             }
             let delta = encode(&base, &text, 10_000).unwrap();
+            let (start, length) = (random.random_range(0..700usize), random.random_range(0..300usize));
+            let mut part = Vec::new();
+            append(&mut part, &base, &delta, start..start + length);
+            assert!(part.iter().eq(text.iter().skip(start).take(length)));
             assert_eq!((text_len(&delta), decode(&base, &delta)), (text.len(), text));
         }
     }

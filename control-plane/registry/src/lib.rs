@@ -82,7 +82,7 @@ pub use contract::{
     Caller, Deleted, Deletion, Encoded, Event, EventKind, FieldValidation, Fields, ListOptions, Listed,
     PatchBody, WatchOptions, WatchStream, WriteOptions, Written,
 };
-pub use json::Json;
+pub use json::{CachedEncoding, Json, Packed};
 pub use options::{Apis, InvalidOptions, Options, VersionSource};
 pub use policy::type_warnings;
 pub use registry::{Registry, WeakRegistry};

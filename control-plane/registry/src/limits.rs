@@ -35,15 +35,19 @@ pub const WATCHERS_MAX: usize = 500_000;
 /// Watchers that are added, at least, before those that have gone are looked for.
 pub const WATCHERS_BETWEEN_SWEEPS_MIN: usize = 16;
 /// Objects of one resource from which on the cache keeps further ones as deltas. Fewer are not worth the time.
-pub const DELTA_OBJECTS_MIN: usize = 256;
+pub const DELTA_OBJECTS_MIN: usize = 64;
 /// Bytes of objects that are kept as deltas. Smaller ones gain nothing; larger ones are rare, and would hold the cache's lock too long.
 pub const DELTA_OBJECT_BYTES: Range<usize> = 256..32 * 1024;
 /// The largest delta, in percent of its object. An object that differs more becomes a base for others.
 pub const DELTA_PERCENT_MAX: usize = 40;
+/// Bytes of a delta above which a new base is considered. Running replicas differ by about half of this.
+pub const DELTA_REBASE_BYTES: usize = 1024;
+/// Bytes by which the sizes of replicas in the same state may differ: names, addresses and counters vary in length.
+pub const DELTA_SIZE_TOLERANCE_BYTES: usize = 32;
 /// How much a base may differ in size from an object, as a divisor. A pending pod is no good base for a running one.
 pub const DELTA_BASE_SIZE_DIVISOR: usize = 8;
-/// Recent bases of one resource that are remembered: the states of the pods of a few workloads that roll out together.
-pub const DELTA_BASES_MAX: usize = 16;
+/// Recent bases of one resource that are remembered: the states of the pods of a dozen workloads that roll out together.
+pub const DELTA_BASES_MAX: usize = 64;
 /// Bases that are tried for one object; each try takes a few microseconds.
 pub const DELTA_ATTEMPTS_MAX: usize = 3;
 /// Changes buffered while a cache is being filled. More, and the filling begins again.

@@ -24,7 +24,7 @@ use tokio::{
 
 use super::{
     backfill, codec,
-    compression::Compressor,
+    compression::{Compressor, compress_deleted},
     encryption::is_sealed,
     error,
     history::{Change, History},
@@ -397,24 +397,22 @@ impl State {
             return;
         }
         self.revision = self.revision.max(revision);
-        let change = match object {
+        let (change, compressed) = match object {
             Some(object) => {
-                let before = self.compressor.insert(&mut self.objects, name, &object);
-                Change { revision, object, before, deleted: false }
+                let compressed = self.compressor.compress(&self.objects, &name, &object);
+                let before = self.objects.insert(name, Arc::clone(&compressed));
+                (Change { revision, object, before, deleted: false }, compressed)
             }
             None => {
                 let Some(before) = self.objects.remove(&name) else { return };
-                Change {
-                    revision,
-                    object: codec::at_revision(&before, revision),
-                    before: Some(before),
-                    deleted: true,
-                }
+                let object = codec::at_revision(&before, revision);
+                let compressed = compress_deleted(&object, &before);
+                (Change { revision, object, before: Some(before), deleted: true }, compressed)
             }
         };
-        let change = Arc::new(change);
-        self.history.push(Arc::clone(&change));
-        self.watchers.tell(&change);
+        // Current watchers share the whole text, which is freed once they have sent it.
+        self.history.push(Arc::new(Change { object: compressed, before: change.before.clone(), ..change }));
+        self.watchers.tell(&Arc::new(change));
     }
 }
 
@@ -442,5 +440,25 @@ mod tests {
         assert_eq!(apply(5, true), 0);
         assert_eq!(apply(8, false), 0);
         assert_eq!(apply(11, true), 1);
+    }
+
+    #[test]
+    fn the_history_keeps_objects_compressed() {
+        let (mut state, last) = (State::default(), limits::DELTA_OBJECTS_MIN as i64 + 2);
+        let pod = serde_json::json!({"metadata": {"name": "a"}, "spec": (0..500).collect::<Vec<_>>()});
+        let at = |revision| codec::decode(&codec::encode(&pod).unwrap(), revision, &[].into()).unwrap();
+        for revision in 1..=last {
+            state.apply(Decoded { name: revision.to_string().into(), revision, object: Some(at(revision)) });
+        }
+        state.apply(Decoded { name: last.to_string().into(), revision: last + 1, object: None });
+        let catalog = crate::Catalog::builtin();
+        let pods = catalog.get(&api::GroupVersionResource::new("", "v1", "pods")).unwrap();
+        let all = Selection::parse(pods, "", "", "").unwrap();
+        let changes: Vec<_> = state.history.since(last - 1, &all).unwrap().collect();
+        assert_eq!(changes.len(), 2);
+        for change in changes {
+            assert_eq!(change.object.json.bytes(), at(change.revision).json.bytes());
+            assert!(change.object.json.own_len() < 100);
+        }
     }
 }

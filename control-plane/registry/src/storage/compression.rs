@@ -3,18 +3,16 @@
 //! A base has about the size of the objects that refer to it. So even where each object keeps a base of its own alive, a cache takes
 //! less than twice the bytes of its objects.
 
-use std::{collections::VecDeque, sync::Arc};
-
-use bytes::Bytes;
+use std::{collections::VecDeque, ops::Bound, sync::Arc};
 
 use super::objects::Objects;
-use crate::{Json, catalog::StorageLocation, contract::Encoded, limits};
+use crate::{Json, catalog::StorageLocation, contract::Encoded, delta, json::Base, limits};
 
 /// Compresses the objects of one resource.
 #[derive(Debug, Default)]
 pub(super) struct Compressor {
     /// The bases that were used last, the newest first.
-    recent: VecDeque<Arc<Bytes>>,
+    recent: VecDeque<Arc<Base>>,
     is_off: bool,
 }
 
@@ -24,49 +22,81 @@ impl Compressor {
         Self { recent: VecDeque::new(), is_off: location.is_secret() }
     }
 
-    /// Puts an object among the others, and answers what was there before.
+    /// Inserts an object in compressed form, and returns its previous version.
     pub(super) fn insert(
         &mut self,
         objects: &mut Objects,
         key: Arc<str>,
         object: &Arc<Encoded>,
     ) -> Option<Arc<Encoded>> {
-        let kept = match self.is_off || objects.by_key.len() < limits::DELTA_OBJECTS_MIN {
-            true => Arc::clone(object),
-            false => self.compress(object, objects.by_key.get_prev(&*key).map(|(_, before)| &**before)),
-        };
-        objects.insert(key, kept)
+        let compressed = self.compress(objects, &key, object);
+        objects.insert(key, compressed)
     }
 
-    /// The same object in less memory. `neighbour` is its earlier version, or else the object before it by name.
-    fn compress(&mut self, object: &Arc<Encoded>, neighbour: Option<&Encoded>) -> Arc<Encoded> {
-        if !limits::DELTA_OBJECT_BYTES.contains(&object.json.len()) {
+    /// Returns the same object in less memory, to be inserted into `objects` at `key`.
+    pub(super) fn compress(&mut self, objects: &Objects, key: &str, object: &Arc<Encoded>) -> Arc<Encoded> {
+        if self.is_off
+            || objects.by_key.len() < limits::DELTA_OBJECTS_MIN
+            || !limits::DELTA_OBJECT_BYTES.contains(&object.json.len())
+        {
             return Arc::clone(object);
         }
         let text = object.json.bytes();
-        let distance = |base: &Arc<Bytes>| base.len().abs_diff(text.len());
-        let mut bases: Vec<_> = self.recent.iter().cloned().collect();
-        bases.sort_by_key(distance);
-        if let Some(base) = neighbour.map(|neighbour| neighbour.json.base()) {
-            bases.retain(|other| other.as_ptr() != base.as_ptr());
-            bases.insert(0, base);
+        // Replicas are adjacent by name.
+        let mut preceding = objects.by_key.range::<_, str>((Bound::Unbounded, Bound::Excluded(key)));
+        let sibling = preceding.next_back().map(|(_, sibling)| sibling);
+        let mut neighbours = objects.by_key.get(key).into_iter().chain(sibling);
+        let bases = neighbours.clone().filter_map(|neighbour| neighbour.json.base()).chain(&self.recent);
+        let json = find_delta(bases, &text)
+            .filter(|json| !sibling.is_some_and(|sibling| needs_own_base(json, &text, &sibling.json)))
+            .unwrap_or_else(|| Json::new_base(text));
+        if let Some(base) = json.base() {
+            self.recent.retain(|other| !Arc::ptr_eq(other, base));
+            self.recent.truncate(limits::DELTA_BASES_MAX - 1);
+            self.recent.push_front(Arc::clone(base));
         }
-        let bytes_max = text.len() * limits::DELTA_PERCENT_MAX / 100;
-        let similar =
-            bases.iter().filter(|base| distance(base) <= text.len() / limits::DELTA_BASE_SIZE_DIVISOR);
-        let delta =
-            similar.take(limits::DELTA_ATTEMPTS_MAX).find_map(|base| Json::delta(base, &text, bytes_max));
-        let base = delta.as_ref().unwrap_or(&object.json).base();
-        self.recent.retain(|other| other.as_ptr() != base.as_ptr());
-        self.recent.truncate(limits::DELTA_BASES_MAX - 1);
-        self.recent.push_front(base);
-        let Some(json) = delta else { return Arc::clone(object) };
         let mut compressed = object.with_json(json);
-        if let Some(neighbour) = neighbour.filter(|neighbour| neighbour.labels == object.labels) {
+        if let Some(neighbour) = neighbours.find(|neighbour| neighbour.labels == object.labels) {
             compressed.labels = Arc::clone(&neighbour.labels);
         }
         Arc::new(compressed)
     }
+}
+
+/// Compresses the final state of a deleted object against the base of its previous version.
+pub(super) fn compress_deleted(object: &Arc<Encoded>, before: &Encoded) -> Arc<Encoded> {
+    find_delta(before.json.base().into_iter(), &object.json.bytes())
+        .map_or_else(|| Arc::clone(object), |json| Arc::new(object.with_json(json)))
+}
+
+/// Tries the bases that are closest in size, and always the first one, which is that of the nearest relative.
+fn find_delta<'a>(bases: impl Iterator<Item = &'a Arc<Base>>, text: &[u8]) -> Option<Json> {
+    let distance = |base: &Base| base.len().abs_diff(text.len());
+    let mut bases: Vec<_> =
+        bases.filter(|base| distance(base) <= text.len() / limits::DELTA_BASE_SIZE_DIVISOR).collect();
+    let first = *bases.first()?;
+    bases.sort_by_key(|base| distance(base) / limits::DELTA_SIZE_TOLERANCE_BYTES);
+    bases.dedup_by(|a, b| Arc::ptr_eq(a, b));
+    bases.truncate(limits::DELTA_ATTEMPTS_MAX - 1);
+    if !bases.iter().any(|base| Arc::ptr_eq(base, first)) {
+        bases.push(first);
+    }
+    let mut best: Option<Json> = None;
+    for base in bases {
+        let bytes_max = best.as_ref().map_or(text.len() * limits::DELTA_PERCENT_MAX / 100, Json::own_len);
+        best = Json::delta(base, text, bytes_max).or(best);
+        if best.as_ref().is_some_and(|json| json.own_len() <= limits::DELTA_REBASE_BYTES) {
+            break;
+        }
+    }
+    best
+}
+
+/// Whether an object is much closer to its sibling than to its base. Every further replica would repeat the same large delta.
+fn needs_own_base(json: &Json, text: &[u8], sibling: &Json) -> bool {
+    json.own_len() > limits::DELTA_REBASE_BYTES
+        && limits::DELTA_OBJECT_BYTES.contains(&sibling.len())
+        && delta::encode(&sibling.bytes(), text, json.own_len() / 3).is_some()
 }
 
 #[cfg(test)]
@@ -98,5 +128,23 @@ mod tests {
             (whole, own) = (whole + text.len(), own + json.own_len());
         }
         assert!(own * 5 < whole, "{own} of {whole}");
+    }
+
+    #[test]
+    fn replicas_do_not_keep_the_base_of_a_related_workload() {
+        let uids = |count: usize| (0..count).map(|_| crate::clock::uid()).collect::<Vec<_>>();
+        let (mut compressor, mut objects, common) = (Compressor::default(), Objects::default(), uids(200));
+        for workload in ["a", "b"] {
+            let spec = json!({"common": common, "own": uids(50)});
+            for replica in 0..limits::DELTA_OBJECTS_MIN + 2 {
+                let name = format!("{workload}-{replica:03}");
+                let pod = json!({"metadata": {"name": name}, "spec": spec});
+                let object = codec::decode(&codec::encode(&pod).unwrap(), 1, &[].into()).unwrap();
+                compressor.insert(&mut objects, name.into(), &object);
+            }
+        }
+        let own_len = |name: &str| objects.by_key.get(name).unwrap().json.own_len();
+        assert!((1_500..4_000).contains(&own_len("b-000")), "a single pod shares the base");
+        assert!(own_len("b-009") < 100);
     }
 }

@@ -24,7 +24,7 @@ pub(crate) struct Change {
 
 impl Change {
     fn bytes(&self) -> usize {
-        // What the history alone keeps alive: the state before, or the whole text of what the cache has as a delta; of a deletion both.
+        // Compressed objects count in full, because the history may be the last owner of their bases.
         self.before.as_ref().map_or(0, |before| before.json.len()).max(self.object.json.len())
             + if self.deleted { self.object.json.len() } else { 0 }
             + 128

@@ -133,7 +133,7 @@ async fn a_revision_from_the_future_times_out() {
 #[tokio::test]
 async fn lists_by_node_and_by_name_follow_bindings_and_deletions_in_a_large_cache() {
     let world = world().await;
-    let count = registry::limits::DELTA_OBJECTS_MIN + 20;
+    let count = registry::limits::DELTA_OBJECTS_MIN + 212;
     let mut last = json!(null);
     for n in 0..count {
         last = world.create("pods", pod(&format!("p{n:03}"))).await.unwrap();
