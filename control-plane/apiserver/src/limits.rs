@@ -11,6 +11,15 @@ pub const BODY_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Bytes of one frame of a streamed list: small enough that a slow reader pins little, large enough for TLS.
 pub const LIST_FRAME_BYTES: usize = 256 * 1024;
 
+/// Bytes allocated for one frame, whose last item crosses [`LIST_FRAME_BYTES`].
+pub const LIST_FRAME_CAPACITY_BYTES: usize = LIST_FRAME_BYTES + LIST_FRAME_BYTES / 8;
+
+/// Cached items that a protobuf list measures before it yields to other tasks: about a millisecond.
+pub const LIST_ITEMS_PER_YIELD: usize = 4096;
+
+/// Families of similar objects whose last item a protobuf list remembers while it encodes; about 100 KB each for pods.
+pub const LIST_WRITERS_MAX: usize = 32;
+
 /// Bytes of a list in protobuf that are kept between learning its length and sending it.
 pub const LIST_KEPT_BYTES_MAX: usize = 16 * 1024 * 1024;
 

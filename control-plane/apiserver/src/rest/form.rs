@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use api::Status;
 use jiff::Timestamp;
-use registry::Resource;
+use registry::{Json, Resource};
 use serde::Deserialize;
 use serde_json::{Value, json, value::RawValue};
 
@@ -60,6 +60,32 @@ impl Form {
             }
             form => form,
         })
+    }
+
+    /// Like [`Form::put`], but copies straight from the watch cache where possible.
+    pub(super) fn put_cached(&self, out: &mut Vec<u8>, object: &Json, now: Timestamp) -> Result<(), Status> {
+        let is_written = match self {
+            Self::Object => {
+                object.append_to(out, 0..object.len());
+                true
+            }
+            Self::Item(type_meta) => {
+                let start = out.len();
+                object.append_to(out, 0..type_meta.len());
+                let has_prefix = &out[start..] == type_meta.as_bytes();
+                out.truncate(start);
+                if has_prefix {
+                    out.push(b'{');
+                    object.append_to(out, type_meta.len()..object.len());
+                }
+                has_prefix
+            }
+            Self::Metadata(_) => false,
+            Self::Table(rows) => {
+                rows.printer.write_cached_row(out, object, rows.include, rows.meta_version, now)
+            }
+        };
+        if is_written { Ok(()) } else { self.put(out, &object.bytes(), now) }
     }
 
     /// Appends an object as it stands in a list of this form.
@@ -128,7 +154,8 @@ mod tests {
         ] {
             let mut out = Vec::new();
             form.put(&mut out, object.as_bytes(), Timestamp::UNIX_EPOCH).unwrap();
-            assert_eq!(out, br#"{"a":{"kind":1}}"#);
+            form.put_cached(&mut out, &object.into(), Timestamp::UNIX_EPOCH).unwrap();
+            assert_eq!(out, br#"{"a":{"kind":1}}"#.repeat(2));
         }
     }
 

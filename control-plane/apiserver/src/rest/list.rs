@@ -5,7 +5,7 @@ use std::sync::Arc;
 use api::{Status, protobuf};
 use bytes::Bytes;
 use futures::stream;
-use registry::{Encoded, Listed, Resource};
+use registry::{CachedEncoding, Encoded, Listed, Resource};
 use serde_json::{Map, Value, json};
 
 use super::{
@@ -13,6 +13,7 @@ use super::{
     form::Form,
     negotiate::{Encoding, Shape, Wanted},
     object,
+    protobuf_items::Items,
 };
 use crate::{
     context::Context,
@@ -107,11 +108,9 @@ struct Pieces {
 
 /// The capacity for a frame that starts with `items`, so that it is rarely copied while it grows.
 fn frame_bytes(items: &[Arc<Encoded>]) -> usize {
-    // The last item of a frame crosses the limit.
-    const ENOUGH_BYTES: usize = limits::LIST_FRAME_BYTES + limits::LIST_FRAME_BYTES / 8;
     let mut bytes = 0;
     for item in items {
-        if bytes >= ENOUGH_BYTES {
+        if bytes >= limits::LIST_FRAME_CAPACITY_BYTES {
             break;
         }
         bytes += item.json.len();
@@ -139,7 +138,7 @@ impl Pieces {
             if self.next > 0 {
                 frame.push(b',');
             }
-            self.form.put(&mut frame, &item.json.bytes(), now).expect("the registry stores objects as JSON");
+            self.form.put_cached(&mut frame, &item.json, now).expect("the registry stores objects as JSON");
             self.next += 1;
         }
         Some(frame.into())
@@ -187,7 +186,7 @@ fn transcoded(
             && let Some(item) = items.next()
         {
             let mut json = Vec::with_capacity(item.json.len());
-            form.put(&mut json, &item.json.bytes(), jiff::Timestamp::now())
+            form.put_cached(&mut json, &item.json, jiff::Timestamp::now())
                 .map_err(|status| status.message)?;
             put(&mut frame, &json)?;
         }
@@ -211,68 +210,35 @@ fn put_yaml(out: &mut Vec<u8>, json: &[u8]) -> Result<(), BoxError> {
     Ok(())
 }
 
-/// Cuts the items of a list in protobuf into frames of bounded size.
-struct Items {
-    items: Vec<Arc<Encoded>>,
-    next: usize,
-}
-
-impl Items {
-    fn next_frame(
-        &mut self,
-        writer: &mut protobuf::ItemWriter<'_>,
-    ) -> Result<Option<Bytes>, protobuf::EncodeError> {
-        // The metadata of a large object needs far less than its JSON.
-        let capacity = frame_bytes(&self.items[self.next..]).min(2 * limits::LIST_FRAME_BYTES);
-        let mut frame = protobuf::wire::Writer::with_capacity(capacity);
-        while let Some(item) = self.items.get(self.next).filter(|_| frame.len() < limits::LIST_FRAME_BYTES) {
-            writer.item(&mut frame, &item.json.bytes())?;
-            self.next += 1;
-        }
-        Ok(if frame.is_empty() { None } else { Some(frame.finish().into()) })
-    }
-}
-
-/// The length of all items stands before the first one. So all are written once to learn it; what does not fit in the bound
-/// is forgotten, and written a second time when the client has read so far.
 async fn in_protobuf(row: &Resource, wanted: Wanted, listed: Listed) -> Reply {
     let metadata = metadata(&listed);
-    let (encoder, api_version, kind) = match wanted.shape {
+    let (encoder, encoding, api_version, kind) = match wanted.shape {
         Shape::PartialMetadata => {
             let api_version = format!("meta.k8s.io/{}", wanted.meta_version);
-            (protobuf::Encoder::partial(wanted.meta_version), api_version, "PartialObjectMetadataList")
+            (
+                protobuf::Encoder::partial(wanted.meta_version),
+                CachedEncoding::ProtobufMetadata,
+                api_version,
+                "PartialObjectMetadataList",
+            )
         }
         Shape::Object | Shape::Table => {
             let encoder = protobuf::Encoder::new(&row.gvk()).map_err(Status::internal)?;
-            (encoder, row.api_version(), row.list_kind.as_str())
+            (encoder, CachedEncoding::Protobuf, row.api_version(), row.list_kind.as_str())
         }
     };
-    let mut items = Items { items: listed.items, next: 0 };
-    let mut writer = protobuf::ItemWriter::new(&encoder);
-    let (mut kept, mut kept_until, mut length) = (Vec::new(), 0, 0);
-    while let Some(frame) = items.next_frame(&mut writer).map_err(Status::internal)? {
-        length += frame.len();
-        if length <= limits::LIST_KEPT_BYTES_MAX {
-            kept.push(frame);
-            kept_until = items.next;
-        }
-        // Others wait for this thread, too.
-        tokio::task::yield_now().await;
-    }
-    drop(writer);
-    items.next = kept_until;
+    let mut items = Items::encode(encoder, encoding, listed.items).await.map_err(Status::internal)?;
+    let length = items.bytes();
     let (head, tail) =
         protobuf::around_items(&api_version, kind, &metadata, length).map_err(Status::internal)?;
     if length <= limits::LIST_FRAME_BYTES {
-        let whole = [head.as_slice(), kept.concat().as_slice(), tail].concat();
+        let frame = items.next_frame().map_err(Status::internal)?.unwrap_or_default();
+        let whole = [head.as_slice(), &frame[..], tail].concat();
         return Ok(reply::bytes(200, protobuf::MEDIA_TYPE, whole));
     }
-    // One writer per frame, so that a slow client does not pin its memory.
-    let again = std::iter::from_fn(move || {
-        items.next_frame(&mut protobuf::ItemWriter::new(&encoder)).map_err(BoxError::from).transpose()
-    });
-    let frames = std::iter::once(Bytes::from(head)).chain(kept).map(Ok);
-    let frames = frames.chain(again).chain(std::iter::once(Ok(Bytes::from_static(tail))));
+    let frames = std::iter::once(Ok(Bytes::from(head)))
+        .chain(std::iter::from_fn(move || items.next_frame().map_err(BoxError::from).transpose()))
+        .chain(std::iter::once(Ok(Bytes::from_static(tail))));
     Ok(reply::stream(protobuf::MEDIA_TYPE, stream::iter(frames)))
 }
 

@@ -11,6 +11,7 @@ mod metrics;
 pub mod negotiate;
 mod object;
 pub mod options;
+mod protobuf_items;
 mod read;
 pub mod review;
 mod watch;

@@ -41,13 +41,30 @@ struct Named {
     kind: String,
 }
 
+impl Named {
+    fn of(json: &[u8]) -> Result<Self, Status> {
+        Self::leading(json).map_or_else(|| serde_json::from_slice(json).map_err(Status::internal), Ok)
+    }
+
+    /// Reads only the first two fields, which is where a stored object has them.
+    fn leading(json: &[u8]) -> Option<Self> {
+        fn field<'a>(json: &'a [u8], prefix: &[u8]) -> Option<(String, &'a [u8])> {
+            let mut values =
+                serde_json::Deserializer::from_slice(json.strip_prefix(prefix)?).into_iter::<String>();
+            Some((values.next()?.ok()?, &json[prefix.len() + values.byte_offset()..]))
+        }
+        let (api_version, rest) = field(json, br#"{"apiVersion":"#)?;
+        Some(Self { api_version, kind: field(rest, br#","kind":"#)?.0 })
+    }
+}
+
 /// Answers an object as stored; only representations other than JSON read it.
 pub(super) fn answer(context: &Context, row: &Resource, wanted: Wanted, code: u16, object: Bytes) -> Reply {
     context.audit.answered(&object);
     if wanted.shape == Shape::Object {
         return write(code, wanted.encoding, &object);
     }
-    let named: Named = serde_json::from_slice(&object).map_err(Status::internal)?;
+    let named = Named::of(&object)?;
     if named.kind == "Status" {
         return write(code, wanted.encoding, &object);
     }
@@ -81,7 +98,7 @@ pub(super) fn write(code: u16, encoding: Encoding, json: &[u8]) -> Reply {
             reply::bytes(code, cbor::MEDIA_TYPE, cbor::from_json(json).map_err(Status::internal)?)
         }
         Encoding::Protobuf => {
-            let named: Named = serde_json::from_slice(json).map_err(Status::internal)?;
+            let named = Named::of(json)?;
             let kind = GroupVersionKind::from_api_version(&named.api_version, &named.kind);
             let encoder = protobuf::Encoder::new(&kind).map_err(Status::internal)?;
             reply::bytes(code, protobuf::MEDIA_TYPE, encoder.body(json).map_err(Status::internal)?)

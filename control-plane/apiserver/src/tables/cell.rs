@@ -70,10 +70,12 @@ pub fn created_at(row: Row<'_>) -> Value {
 
 /// Time since a timestamp, or `<unknown>`.
 pub fn since(row: Row<'_>, timestamp: &str) -> String {
-    match timestamp.parse::<Timestamp>() {
-        Ok(then) => human_duration(row.now.as_second() - then.as_second()),
-        Err(_) => UNKNOWN.into(),
-    }
+    elapsed(timestamp.parse().ok(), row.now)
+}
+
+/// Time from `then` to `now`, or `<unknown>`.
+pub fn elapsed(then: Option<Timestamp>, now: Timestamp) -> String {
+    then.map_or_else(|| UNKNOWN.into(), |then| human_duration(now.as_second() - then.as_second()))
 }
 
 /// A number or a string, as text.

@@ -17,7 +17,7 @@ use api::{
     scan::{self, Selection},
 };
 use jiff::Timestamp;
-use registry::Resource;
+use registry::{Json, Resource};
 use serde_json::{Value, json};
 
 pub use age::human_duration;
@@ -147,6 +147,7 @@ pub struct Printer {
     columns: Columns,
     /// The fields that the columns read.
     selection: Selection,
+    is_pods: bool,
 }
 
 enum Columns {
@@ -168,16 +169,49 @@ pub fn printer(row: &Resource, subresource: &str) -> Printer {
 
 impl Printer {
     fn builtin(columns: &'static [Column], group: &str, plural: &str) -> Self {
-        let selection = match (group, plural) {
-            ("", "pods") => Selection::only(pods::FIELDS.iter().map(|path| path.split('.'))),
-            _ => Selection::except(&["metadata", "managedFields"]),
+        let is_pods = (group, plural) == ("", "pods");
+        let selection = match is_pods {
+            true => Selection::only(pods::FIELDS.iter().map(|path| path.split('.'))),
+            false => Selection::except(&["metadata", "managedFields"]),
         };
-        Self { columns: Columns::Builtin(columns), selection }
+        Self { columns: Columns::Builtin(columns), selection, is_pods }
     }
 
     fn custom(columns: Vec<custom::Column>) -> Self {
         let selection = Selection::only(columns.iter().map(custom::Column::leading_fields));
-        Self { columns: Columns::Custom(columns), selection }
+        Self { columns: Columns::Custom(columns), selection, is_pods: false }
+    }
+
+    /// Appends the row of a pod from cells that are computed once per version. Returns `false` if the caller must use
+    /// [`Printer::write_row`] instead.
+    pub(crate) fn write_cached_row(
+        &self,
+        out: &mut Vec<u8>,
+        object: &Json,
+        include: IncludeObject,
+        meta_version: &str,
+        now: Timestamp,
+    ) -> bool {
+        if !self.is_pods {
+            return false;
+        }
+        let Some(Some(row)) = object.summary(|text| pods::CachedRow::new(text, &self.selection)) else {
+            return false;
+        };
+        out.extend_from_slice(br#"{"cells":"#);
+        row.write_cells(out, now);
+        out.extend_from_slice(br#","object":"#);
+        match include {
+            IncludeObject::None => out.extend_from_slice(b"null"),
+            IncludeObject::Object => object.append_to(out, 0..object.len()),
+            IncludeObject::Metadata => {
+                begin_partial_object(out, meta_version);
+                object.append_to(out, row.metadata.clone());
+                out.push(b'}');
+            }
+        }
+        out.push(b'}');
+        true
     }
 
     /// Appends the JSON of [`Printer::row`] for a stored object, parsing only the fields that the row needs if possible.
@@ -249,15 +283,20 @@ impl Printer {
 /// Appends a `PartialObjectMetadata` with sorted keys, given the key and JSON text of each metadata field.
 fn write_partial_object(out: &mut Vec<u8>, mut metadata: Vec<(&str, &str)>, meta_version: &str) {
     metadata.sort_unstable();
-    out.extend_from_slice(br#"{"apiVersion":"meta.k8s.io/"#);
-    out.extend_from_slice(meta_version.as_bytes());
-    out.extend_from_slice(br#"","kind":"PartialObjectMetadata","metadata":{"#);
+    begin_partial_object(out, meta_version);
+    out.push(b'{');
     for (at, (key, value)) in metadata.into_iter().enumerate() {
         for part in [if at == 0 { "\"" } else { ",\"" }, key, "\":", value] {
             out.extend_from_slice(part.as_bytes());
         }
     }
     out.extend_from_slice(b"}}");
+}
+
+fn begin_partial_object(out: &mut Vec<u8>, meta_version: &str) {
+    out.extend_from_slice(br#"{"apiVersion":"meta.k8s.io/"#);
+    out.extend_from_slice(meta_version.as_bytes());
+    out.extend_from_slice(br#"","kind":"PartialObjectMetadata","metadata":"#);
 }
 
 fn definition(column: &Column) -> Value {

@@ -1,11 +1,16 @@
 //! The table of pods, with upstream's way to sum up a pod in one word.
 
-use api::pointer::Pointer as _;
+use std::ops::Range;
+
+use api::{
+    pointer::Pointer as _,
+    scan::{self, Selection},
+};
+use jiff::Timestamp;
 use serde_json::Value;
 
 use super::{
     AGE, Column, NAME, Row, Tables,
-    age::human_duration,
     cell::{self, count, flag, has, items, number, text},
     text as column, wide,
 };
@@ -64,13 +69,61 @@ const PODS: &[Column] = &[
     wide("Readiness Gates", "Conditions beside the containers that readiness depends on.", readiness_gates),
 ];
 
+/// The parts of a pod's row that do not depend on the current time.
+pub(super) struct CachedRow {
+    /// The position of the metadata in the pod's JSON.
+    pub(super) metadata: Range<usize>,
+    /// The JSON array of the cells, without Restarts and Age, which belong at `gap`.
+    cells: Box<[u8]>,
+    gap: usize,
+    restarts: i64,
+    last_restart: Option<Timestamp>,
+    created: Option<Timestamp>,
+}
+
+impl CachedRow {
+    /// Returns `None` unless `pod` is compact JSON with metadata.
+    pub(super) fn new(pod: &[u8], selection: &Selection) -> Option<Self> {
+        let pod = std::str::from_utf8(pod).ok()?;
+        let (metadata, object) = (scan::metadata(pod, |_, _| {})?, selection.parse(pod)?);
+        let start = metadata.as_ptr().addr() - pod.as_ptr().addr();
+        let row = Row { object: &object, now: Timestamp::UNIX_EPOCH };
+        let sum = summary(row);
+        let mut cells = serde_json::to_vec(&(cell::name(row), sum.ready(), &sum.status)).ok()?;
+        cells.pop();
+        let gap = cells.len();
+        for wide in PODS.iter().filter(|column| column.priority > 0) {
+            cells.push(b',');
+            serde_json::to_writer(&mut cells, &(wide.cell)(row)).ok()?;
+        }
+        cells.push(b']');
+        Some(Self {
+            metadata: start..start + metadata.len(),
+            cells: cells.into(),
+            gap,
+            restarts: sum.restarts,
+            last_restart: sum.last_restart,
+            created: text(&object, "/metadata/creationTimestamp").parse().ok(),
+        })
+    }
+
+    pub(super) fn write_cells(&self, out: &mut Vec<u8>, now: Timestamp) {
+        let restarts = restarts_text(self.restarts, self.last_restart, now);
+        out.extend_from_slice(&self.cells[..self.gap]);
+        for part in [",\"", &restarts, "\",\"", &cell::elapsed(self.created, now), "\""] {
+            out.extend_from_slice(part.as_bytes());
+        }
+        out.extend_from_slice(&self.cells[self.gap..]);
+    }
+}
+
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Summary {
     ready: i64,
     total: i64,
     status: String,
     restarts: i64,
-    last_restart: Option<jiff::Timestamp>,
+    last_restart: Option<Timestamp>,
 }
 
 impl Summary {
@@ -118,11 +171,7 @@ fn summary(row: Row<'_>) -> Summary {
 
 /// Follows the init containers up to the first that is not done. Answers whether there is one, and the restarts of
 /// sidecars so far.
-fn initialization(
-    pod: &Value,
-    sidecars: &[&str],
-    sum: &mut Summary,
-) -> (bool, (i64, Option<jiff::Timestamp>)) {
+fn initialization(pod: &Value, sidecars: &[&str], sum: &mut Summary) -> (bool, (i64, Option<Timestamp>)) {
     let mut of_sidecars = Summary::default();
     for (i, container) in items(pod, "/status/initContainerStatuses").enumerate() {
         sum.count(container);
@@ -180,12 +229,13 @@ fn termination(ended: &Value) -> String {
 
 fn restarts(row: Row<'_>) -> Value {
     let sum = summary(row);
-    match sum.last_restart {
-        Some(last) if sum.restarts != 0 => {
-            let ago = human_duration(row.now.as_second() - last.as_second());
-            format!("{} ({ago} ago)", sum.restarts).into()
-        }
-        _ => sum.restarts.to_string().into(),
+    restarts_text(sum.restarts, sum.last_restart, row.now).into()
+}
+
+fn restarts_text(count: i64, last: Option<Timestamp>, now: Timestamp) -> String {
+    match last {
+        Some(_) if count != 0 => format!("{count} ({} ago)", cell::elapsed(last, now)),
+        _ => count.to_string(),
     }
 }
 

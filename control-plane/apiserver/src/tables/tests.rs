@@ -15,7 +15,17 @@ fn cells(group: &str, plural: &str, object: Value) -> Vec<String> {
 /// Checks that the row written from an object's text equals the row of its full tree.
 pub(super) fn assert_same_row(printer: &Printer, object: &Value) {
     let now: Timestamp = "2026-01-02T00:00:00Z".parse().unwrap();
+    let cached = Json::from(object.to_string());
     for include in [IncludeObject::None, IncludeObject::Metadata, IncludeObject::Object] {
+        for now in [now, now + jiff::SignedDuration::from_hours(5)] {
+            let mut out = Vec::new();
+            let is_written = printer.write_cached_row(&mut out, &cached, include, "v1", now);
+            assert_eq!(is_written, printer.is_pods && object["metadata"].is_object());
+            assert_eq!(
+                serde_json::from_slice::<Value>(&out).ok(),
+                is_written.then(|| printer.row(object, include, "v1", now))
+            );
+        }
         for stored in [object.to_string(), format!("{object:#}")] {
             let mut out = Vec::new();
             printer.write_row(&mut out, stored.as_bytes(), include, "v1", now).unwrap();

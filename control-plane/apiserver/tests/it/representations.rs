@@ -48,6 +48,38 @@ async fn clients_that_prefer_protobuf_get_it() {
 }
 
 #[tokio::test]
+async fn cached_protobuf_lists_equal_the_encoding_of_the_json_list() {
+    let cluster = Cluster::start().await;
+    let mut plain = cluster.admin().await;
+    let count = registry::limits::DELTA_OBJECTS_MIN + 10;
+    for number in 0..count {
+        let mut object = config_map(&format!("c{number}"));
+        object["data"]["k"] = format!("{number}{}", "x".repeat(4000 + number % 2 * 2000)).into();
+        assert_eq!(plain.post(CONFIG_MAPS, &object).await.code, 201);
+    }
+    let whole = ("", protobuf::Encoder::new(&GroupVersionKind::new("", "v1", "ConfigMap")).unwrap());
+    let partial = (";as=PartialObjectMetadataList;v=v1;g=meta.k8s.io", protobuf::Encoder::partial("v1"));
+    for (round, (shape, encoder)) in [&partial, &whole, &whole, &partial].into_iter().enumerate() {
+        let patch = json!({"metadata": {"labels": {"changed": "true"}}}).to_string();
+        assert_eq!(plain.merge(&format!("{CONFIG_MAPS}/c{}", count - 1 - round), patch).await.code, 200);
+        let list = plain.get(CONFIG_MAPS).await.json();
+        let mut client = cluster.admin().await.with("accept", &format!("{}{shape}", protobuf::MEDIA_TYPE));
+        let body = client.get(CONFIG_MAPS).await.body;
+        let mut expected = protobuf::wire::Writer::default();
+        for item in list["items"].as_array().unwrap() {
+            let name = item["metadata"]["name"].as_str().unwrap();
+            encoder.item(&mut expected, &plain.get(&format!("{CONFIG_MAPS}/{name}")).await.body).unwrap();
+        }
+        let mut envelope = protobuf::wire::Reader::new(&body[4..]);
+        envelope.next_field().unwrap();
+        let Ok(Some((2, protobuf::wire::Wire::Bytes(raw)))) = envelope.next_field() else {
+            panic!("no list")
+        };
+        assert!(!expected.is_empty() && raw.ends_with(&expected.finish()), "round {round}");
+    }
+}
+
+#[tokio::test]
 async fn a_watch_in_protobuf_frames_its_events() {
     let cluster = Cluster::start().await;
     let mut plain = cluster.admin().await;
