@@ -24,16 +24,24 @@ const INDEX_BITS: u32 = 11;
 /// The difference, unless it is longer than `bytes_max` or a text has more than 64 KiB. Takes time linear in the texts.
 pub(crate) fn encode(base: &[u8], text: &[u8], bytes_max: usize) -> Option<Box<[u8]>> {
     let mut index = [0u16; 1 << INDEX_BITS];
-    for (at, window) in base.windows(WINDOW).enumerate().step_by(STRIDE) {
-        index[hash(window.first_chunk()?)] = u16::try_from(at).ok()?;
+    let mut at = 0;
+    while let Some(window) = base[at..].first_chunk() {
+        index[hash(window)] = u16::try_from(at).ok()?;
+        at += STRIDE;
     }
     let mut delta = Vec::with_capacity(bytes_max);
     put(&mut delta, text.len())?;
     // `aligned` is where the base goes on if the literal replaces as many bytes, as a UID or a time does.
     let (mut literal, mut at, mut aligned) = (0, 0, 0);
-    while let Some(window) = text[at..].first_chunk() {
-        let copy = |from: usize| (common_prefix(base.get(from..).unwrap_or_default(), &text[at..]), from);
-        let (length, from) = copy(aligned).max(copy(index[hash(window)].into()));
+    while let Some(window) = text[at..].first_chunk::<WINDOW>() {
+        // Within a literal nearly every candidate fails, so one word is compared first.
+        let matching = |from: usize| match base.get(from..) {
+            Some(rest) if rest.first_chunk::<8>() == window.first_chunk() => common_prefix(rest, &text[at..]),
+            _ => 0,
+        };
+        let indexed = usize::from(index[hash(window)]);
+        let other = if indexed == aligned { 0 } else { matching(indexed) };
+        let (length, from) = (matching(aligned), aligned).max((other, indexed));
         if length >= COPY_MIN {
             let before = base[..from].iter().rev().zip(text[literal..at].iter().rev());
             let back = before.take_while(|(a, b)| a == b).count();
@@ -105,8 +113,8 @@ fn hash(window: &[u8; WINDOW]) -> usize {
 }
 
 fn common_prefix(a: &[u8], b: &[u8]) -> usize {
-    let words = a.as_chunks::<8>().0.iter().zip(b.as_chunks::<8>().0);
-    let whole = 8 * words.take_while(|(a, b)| a == b).count();
+    let words = a.as_chunks::<16>().0.iter().zip(b.as_chunks::<16>().0);
+    let whole = 16 * words.take_while(|(a, b)| a == b).count();
     whole + a[whole..].iter().zip(&b[whole..]).take_while(|(a, b)| a == b).count()
 }
 
