@@ -8,8 +8,9 @@ use std::sync::Arc;
 
 use super::{Disk, File};
 
-/// Zeros written at a time, in bytes.
-const ZEROS: usize = 64 << 10;
+/// Zeros written at a time, in bytes. A larger write creates a large folio in the page cache, and every later append
+/// marks the whole folio dirty.
+const ZEROS: usize = 4 << 10;
 
 /// The file systems of this machine, through the standard library. `sync` is fdatasync.
 #[derive(Clone, Copy, Debug, Default)]
@@ -30,11 +31,11 @@ impl Disk for RealDisk {
     }
 
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        Ok(Arc::new(fs::OpenOptions::new().read(true).write(true).create(true).truncate(true).open(path)?))
+        open(fs::OpenOptions::new().create(true).truncate(true), path)
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        Ok(Arc::new(fs::OpenOptions::new().read(true).write(true).open(path)?))
+        open(&mut fs::OpenOptions::new(), path)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -59,6 +60,14 @@ impl Disk for RealDisk {
         let found = rustix::fs::statvfs(directory)?;
         Ok(found.f_bavail.saturating_mul(found.f_frsize))
     }
+}
+
+/// Opens a file without readahead, which also creates large folios (see [`ZEROS`]). The log reads in large chunks anyway.
+fn open(options: &mut fs::OpenOptions, path: &Path) -> io::Result<Arc<dyn File>> {
+    let file = options.read(true).write(true).open(path)?;
+    #[cfg(target_os = "linux")]
+    let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::Random);
+    Ok(Arc::new(file))
 }
 
 impl File for fs::File {

@@ -36,6 +36,40 @@ fn both_disks_keep_the_contract() {
     suite(&SimDisk::default(), Path::new("/deep/er"));
 }
 
+#[cfg(target_os = "linux")]
+#[test]
+fn a_small_append_dirties_no_large_folio() {
+    const SIZE: u64 = 2 << 20;
+    let written = || -> Option<u64> {
+        let io = std::fs::read_to_string("/proc/thread-self/io").ok()?;
+        io.lines().find_map(|line| line.strip_prefix("write_bytes: "))?.parse().ok()
+    };
+    // The minimum leaves out updates of the inode. Kernels without I/O accounting report nothing.
+    let cost = |file: &dyn File| {
+        let append = |number: u64| {
+            file.sync().unwrap();
+            let before = written()?;
+            file.write_at(SIZE / 2 + number, b"x").unwrap();
+            Some(written()? - before)
+        };
+        (0..3).filter_map(append).min()
+    };
+    let directory = tempfile::tempdir().unwrap();
+    let page = cost(&*RealDisk.create(&directory.path().join("sparse")).unwrap());
+    let path = directory.path().join("segment");
+    let file = RealDisk.create(&path).unwrap();
+    file.preallocate(SIZE).unwrap();
+    assert!(cost(&*file) <= page.map(|bytes| 2 * bytes), "after preallocation");
+
+    file.sync().unwrap();
+    rustix::fs::fadvise(std::fs::File::open(&path).unwrap(), 0, None, rustix::fs::Advice::DontNeed).unwrap();
+    let (file, mut chunk) = (RealDisk.open(&path).unwrap(), vec![0; 256 << 10]);
+    for offset in (0..SIZE).step_by(chunk.len()) {
+        file.read_at(offset, &mut chunk).unwrap();
+    }
+    assert!(cost(&*file) <= page.map(|bytes| 2 * bytes), "after recovery with a cold page cache");
+}
+
 /// A disk with one synced write of `a`, and an unsynced one of `b` over it, in a file with a durable name.
 fn half_synced(bytes: usize) -> (SimDisk, Arc<dyn File>) {
     let disk = SimDisk::default();
