@@ -305,6 +305,8 @@ async fn a_member_reads_in_place_only_as_long_as_it_is_alone() {
     cluster.kill(3).await;
     let read = handle.read_index().await;
     assert!(read.is_err(), "{read:?}");
+    // Only the heartbeat task notices this, and it slept while the member was alone.
+    support::wait_for("the loss of the quorum", || handle.leadership().borrow().leader.is_none()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

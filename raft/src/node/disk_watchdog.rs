@@ -62,6 +62,8 @@ pub(super) async fn watch(group: Arc<Group>, log: Log, stall_max: Duration, inte
                 group.leadership.step_back_in();
             }
             (true, true) => group.core_stall.probe(),
+            // A lone member tolerates a much longer stall, so it checks less often.
+            (false, false) if group.reads.is_whole_group() => ticks.reset_after(stall_max),
             (false, false) => {}
         }
     }

@@ -122,6 +122,16 @@ impl Leadership {
         Ok(true)
     }
 
+    /// Stops openraft's election and heartbeat timers until `wait` completes. Not cancel-safe.
+    pub(crate) async fn without_ticks(&self, wait: impl Future<Output = ()>) {
+        self.consensus.raft.runtime_config().tick(false);
+        wait.await;
+        // Otherwise `step_back_in` restarts them.
+        if !self.is_aside() {
+            self.consensus.raft.runtime_config().tick(true);
+        }
+    }
+
     /// Hands the leadership to `to`, which must be a voter, and returns once it leads.
     pub(super) async fn transfer(&self, to: MemberId) -> Result<Outcome, Refusal> {
         let now = self.now();
