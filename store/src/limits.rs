@@ -139,6 +139,9 @@ pub const LEASE_RENEWALS_WAITING_MAX: usize = 100_000;
 /// Milliseconds between two looks at the deadlines of leases; a lease ends at most this late, unless many end at once.
 pub const LEASE_TICK_MS: u64 = 250;
 
+/// The same on a lone member while no deadline is near. No new lease can expire sooner than this.
+pub const LEASE_IDLE_TICK: Duration = Duration::from_secs(1);
+
 /// Part of the memory that this process may have, which the queues of all watches should take at most.
 pub const WATCH_QUEUES_PART_OF_MEMORY: usize = 8;
 

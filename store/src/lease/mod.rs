@@ -120,6 +120,11 @@ impl Deadlines {
         leases.into_iter().for_each(|(id, record)| table.set(id, record, now));
     }
 
+    /// Whether a lease may be due at or before this instant.
+    pub(crate) fn may_be_due_by(&self, instant: Instant) -> bool {
+        self.table.lock().checks.first().is_some_and(|(at, _)| *at <= instant)
+    }
+
     /// Leases that are due, at most `max`, each with its last renewal. `None` means that many checks were of renewed
     /// leases: call again, after others could use the table. This happens after a start, when all leases were given
     /// their time to live at once.

@@ -10,7 +10,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::background::corruption_check::Findings;
 use super::background::disk_space::DiskSpace;
-use super::{Auth, Leases, Maintenance, Members, Peers, auth, lease_renewals, maintenance, members};
+use super::{
+    Auth, Leases, Maintenance, Members, Peers, auth, lease_renewals, maintenance, members, time_record,
+};
 use crate::auth::jwt::Signer;
 use crate::auth::{Caller, password::Hasher};
 use crate::clock::Clock;
@@ -49,6 +51,7 @@ pub(super) struct Shared {
     pub(super) maintenance: maintenance::State,
     pub(super) disk_space: DiskSpace,
     pub(super) findings: Findings,
+    pub(super) time_permit: time_record::Permit,
     diffs: Arc<Semaphore>,
     pub(super) stop: CancellationToken,
 }
@@ -94,6 +97,7 @@ impl Handle {
             maintenance: maintenance::State::default(),
             disk_space: DiskSpace::default(),
             findings: Findings::default(),
+            time_permit: time_record::Permit::default(),
             diffs: Arc::new(Semaphore::new(DIFFS_MAX)),
             stop,
         };

@@ -127,7 +127,12 @@ impl Handle {
             Some(author) => Command::TxnBy(txn, author),
             None => Command::Txn(txn),
         };
-        match self.propose(&command).await? {
+        let write = std::pin::pin!(self.propose(&command));
+        let response = match self.time_for_write() {
+            Some(unix_ms) => tokio::join!(write, Box::pin(self.record_time(unix_ms))).0,
+            None => write.await,
+        };
+        match response? {
             Response::Txn(result) => Ok(result),
             other => Err(unexpected(&other)),
         }

@@ -38,6 +38,7 @@ mod proposals;
 mod reads;
 mod seams;
 mod session;
+mod time_record;
 pub(crate) mod wait_queue;
 
 use raft::Work;

@@ -340,6 +340,31 @@ async fn what_clients_compact_stays_history_until_the_window_is_over_or_somebody
     server.stop().await.unwrap();
 }
 
+#[tokio::test]
+async fn a_write_to_a_quiet_lone_member_records_its_own_time() {
+    let scratch = tempfile::tempdir().unwrap();
+    // With this window, the periodic task records the time once an hour.
+    let options = Options { history_window_s: 3600 * 86_400, ..quick(Options::single(scratch.path())) };
+    let started = tokio::time::Instant::now();
+    let server = restart_with(options, clock_from(1_000_000)).await;
+    let kv = server.handle();
+    put(&kv, "k", "first").await;
+    for attempt in 1..=20 {
+        // One turn records earlier writes, and the next finds the store quiet.
+        for _ in 0..2 {
+            skip(3600).await;
+            tokio::time::sleep(std::time::Duration::from_millis(50 * attempt)).await;
+        }
+        let revision = put(&kv, "k", "next").await;
+        skip(600).await;
+        let earlier = 1_000_000 + started.elapsed().as_millis() as u64 - 300_000;
+        if kv.history().revision_at(earlier).await.is_ok_and(|found| found.revision == revision.0) {
+            return;
+        }
+    }
+    panic!("no write was accompanied by a record of its time");
+}
+
 /// Skips time on the monotonic clock of a single-threaded runtime.
 pub async fn skip(seconds: u64) {
     tokio::time::pause();

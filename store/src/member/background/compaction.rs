@@ -77,10 +77,9 @@ async fn record_time(member: &Handle, unix_ms: u64) -> Result<(), Error> {
     let newest = member.revision();
     let last = read(member, move |machine| machine.last_revision_time(unix_ms)).await?;
     if last.is_some_and(|noted| noted.revision == newest.0) {
-        return Ok(());
-    }
-    if let Err(error) = member.propose(&Command::RecordTime { unix_ms }).await {
-        tracing::debug!(%error, "the time could not be noted yet");
+        member.shared.time_permit.grant(newest.0, unix_ms);
+    } else {
+        member.record_time(unix_ms).await;
     }
     Ok(())
 }

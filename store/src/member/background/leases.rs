@@ -7,7 +7,7 @@ use tokio::time::{Duration, Instant};
 
 use super::super::Handle;
 use crate::Error;
-use crate::limits::{LEASE_TICK_MS, LEASES_PAUSE, LEASES_PER_COMMAND_MAX};
+use crate::limits::{LEASE_IDLE_TICK, LEASE_TICK_MS, LEASES_PAUSE, LEASES_PER_COMMAND_MAX};
 use crate::machine::command::Command;
 
 /// As the leader, proposes the end of leases that have expired.
@@ -39,6 +39,9 @@ pub async fn expire(member: Handle) -> Result<(), Error> {
             }
         };
         if leases.is_empty() {
+            if member.raft().is_whole_group() && !deadlines.may_be_due_by(Instant::now() + LEASE_IDLE_TICK) {
+                pause = LEASE_IDLE_TICK;
+            }
             continue;
         }
         let count = leases.len();

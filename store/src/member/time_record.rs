@@ -1,0 +1,68 @@
+//! Lets a write on a quiet, lone member share its sync with the [record of its time](crate::mvcc::times).
+//!
+//! The periodic task would propose that record up to a second later, which doubles the syncs of an idle store. It still does
+//! so if the record that accompanies a write is lost or is ordered before the write.
+
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+
+use super::Handle;
+use crate::auth::Caller;
+use crate::machine::command::Command;
+
+/// Allows one write to record its time.
+#[derive(Default)]
+pub(super) struct Permit {
+    /// The verified clock reading in Unix milliseconds, or 0 if there is no permit.
+    unix_ms: AtomicU64,
+    /// The newest revision when the permit was last granted.
+    revision: AtomicI64,
+}
+
+impl Permit {
+    /// Grants the permit. The caller has verified that `unix_ms` is not behind the recorded times.
+    ///
+    /// Each revision gets one permit. Otherwise writes that change nothing would keep adding records that compaction cannot remove.
+    pub(super) fn grant(&self, revision: i64, unix_ms: u64) {
+        if self.revision.swap(revision, Ordering::Relaxed) != revision {
+            self.unix_ms.store(unix_ms, Ordering::Relaxed);
+        }
+    }
+
+    fn take(&self) -> Option<u64> {
+        // The load keeps a busy store from writing to a shared cache line.
+        let is_granted = self.unix_ms.load(Ordering::Relaxed) != 0;
+        is_granted.then(|| self.unix_ms.swap(0, Ordering::Relaxed)).filter(|unix_ms| *unix_ms != 0)
+    }
+}
+
+impl Handle {
+    /// The time to record together with a write that begins now, if any.
+    pub(super) fn time_for_write(&self) -> Option<u64> {
+        let verified = self.shared.time_permit.take()?;
+        let now = self.unix_ms();
+        let applies = matches!(self.caller(), Caller::Trusted) && self.raft().is_whole_group();
+        // Rounded up, so that a read at an earlier instant of this millisecond does not see the write.
+        (applies && now >= verified).then_some(now.saturating_add(1))
+    }
+
+    /// Records that the newest revision is the newest at this time.
+    pub(super) async fn record_time(&self, unix_ms: u64) {
+        if let Err(error) = self.propose(&Command::RecordTime { unix_ms }).await {
+            tracing::debug!(%error, "the time could not be recorded yet");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_revision_gets_one_permit() {
+        let permit = Permit::default();
+        for (revision, unix_ms, expected) in [(5, 10, Some(10)), (5, 20, None), (6, 30, Some(30))] {
+            permit.grant(revision, unix_ms);
+            assert_eq!((permit.take(), permit.take()), (expected, None));
+        }
+    }
+}
