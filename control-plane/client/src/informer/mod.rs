@@ -197,6 +197,8 @@ struct Shared {
     synced: watch::Sender<bool>,
     barrier: Barrier,
     is_usually_absent: AtomicBool,
+    /// Ends the backoff for a resource that is not installed.
+    maybe_installed: tokio::sync::Notify,
     /// The server's message while it forbids the list or the watch.
     denial: Mutex<Option<String>>,
     /// Ends this informer alone.
@@ -278,6 +280,11 @@ impl<K: Cached> Informer<K> {
     pub fn usually_absent(self) -> Self {
         self.shared.is_usually_absent.store(true, Ordering::Relaxed);
         self
+    }
+
+    /// If the resource was not installed, asks for it again now and resets the backoff. Call it when definitions change.
+    pub fn retry_if_absent(&self) {
+        self.shared.maybe_installed.notify_one();
     }
 
     /// How many objects there are.

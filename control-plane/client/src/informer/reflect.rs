@@ -93,7 +93,11 @@ impl Reflector {
             }
             let is_usually_absent = self.informer.is_usually_absent.load(Ordering::Relaxed);
             let delay = retry_delay(&status, failures, is_usually_absent);
-            let _ = tokio::time::timeout(delay, self.informer.barrier_raised()).await;
+            tokio::select! {
+                biased;
+                _ = tokio::time::timeout(delay, self.informer.barrier_raised()) => {}
+                () = self.informer.maybe_installed.notified(), if is_absent(&status) => failures = 0,
+            }
         }
     }
 

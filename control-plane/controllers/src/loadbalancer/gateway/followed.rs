@@ -12,7 +12,7 @@ use routes::gateway::{
     },
 };
 
-use crate::catalog::READ;
+use crate::{bare, catalog::READ, discovery};
 
 pub(crate) struct Followed {
     pub classes: Informer<GatewayClass>,
@@ -61,6 +61,28 @@ impl Followed {
             grants: follow(context, queue),
             namespaces: follow(context, queue),
         }
+    }
+
+    /// Polls rarely while the Gateway API is not installed, and retries as soon as a CustomResourceDefinition changes.
+    pub fn retry_on_install(&self, context: &Context) {
+        fn retry<K: Object>(informer: &Informer<K>) -> Box<dyn Fn() + Send + Sync> {
+            let informer = informer.clone().usually_absent();
+            Box::new(move || informer.retry_if_absent())
+        }
+        let retries = [
+            retry(&self.classes),
+            retry(&self.gateways),
+            retry(&self.listener_sets),
+            retry(&self.http_routes),
+            retry(&self.grpc_routes),
+            retry(&self.tls_routes),
+            retry(&self.tcp_routes),
+            retry(&self.udp_routes),
+            retry(&self.backend_tls_policies),
+            retry(&self.grants),
+        ];
+        bare::follow(&context.informers.separate(), &discovery::definitions())
+            .subscribe(Box::new(move |_, _| retries.iter().for_each(|retry| retry())));
     }
 
     /// With those of the Services that were made for Gateways.

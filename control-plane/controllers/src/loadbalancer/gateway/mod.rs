@@ -99,6 +99,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
         materials: Materials::new(context, &queue),
         patterns: pattern::Cache::default(),
     };
+    controller.followed.retry_on_install(context);
     let rings = queue.clone();
     controller.slices.on_change(move |change| {
         if [&change.old, &change.new].into_iter().flatten().any(|slice| service::is_our_slice(slice)) {
