@@ -7,7 +7,9 @@ use std::{
 };
 
 use client::{
-    Connection, Identity, Leadership, Monitor, Plugin, Supervisor, election::Liveness, grpc::Remote,
+    Connection, Identity, Leadership, Monitor, Plugin, Supervisor,
+    election::{Liveness, MaySkipRenewal},
+    grpc::Remote,
     metrics::Requests,
 };
 use futures::{FutureExt as _, future::BoxFuture};
@@ -32,6 +34,7 @@ pub(crate) struct Hosting {
     /// Seconds that others wait for a silent leader.
     pub(crate) leadership_s: u64,
     pub(crate) liveness: Liveness,
+    pub(crate) may_skip_renewal: MaySkipRenewal,
     /// Whether plugins run apart from the API server and the store, so that a long plan delays neither (invariant C5).
     pub(crate) has_own_threads: bool,
 }
@@ -74,6 +77,7 @@ pub(crate) fn supervise(
         Ok(Connection::in_memory_counted(own.local_channel(caller), requests))
     })
     .lease_duration(Duration::from_secs(hosting.leadership_s))
+    .may_skip_renewal(hosting.may_skip_renewal)
     .liveness(hosting.liveness);
     let mut threads = Threads(Vec::new());
     if hosting.has_own_threads {

@@ -231,7 +231,11 @@ pub(crate) async fn start(mut plan: Plan, startup: &mut Startup) -> Result<Contr
         connect: Arc::new(move |to| connect(to).map_ok(drop).boxed()),
     };
     let (name, leadership_s) = (options.name.clone(), options.leadership_s);
-    let hosting = Hosting { name, leadership_s, liveness, has_own_threads };
+    let (leases, member) = (registry.clone(), store.clone());
+    let may_skip_renewal = Arc::new(move |lease: &str, revision: u64| {
+        operations::presence::may_skip_renewal(&leases, member.as_ref(), lease, revision)
+    });
+    let hosting = Hosting { name, leadership_s, liveness, may_skip_renewal, has_own_threads };
     let is_bootstrapped = CancellationToken::new();
     #[cfg(feature = "multicluster")]
     if host.is_none() && options.apis == registry::Apis::Kubernetes {

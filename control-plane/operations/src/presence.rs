@@ -50,6 +50,8 @@ pub struct Presence {
     member: Option<store::Handle>,
     connect: Connect,
     renewed: Option<Instant>,
+    /// The revision of our Lease after the last renewal; 0 if it is unknown.
+    revision: u64,
     renewals: Renewals,
     /// Whether the servers in `settings` are what was last written.
     is_published: bool,
@@ -76,6 +78,7 @@ impl Presence {
             rotating_ca: None,
             member: None,
             renewed: None,
+            revision: 0,
             renewals: Renewals::default(),
             is_published: false,
         }
@@ -108,7 +111,10 @@ impl Presence {
     async fn round(&mut self) -> Result<(), Status> {
         let lifetime_s = if self.renewals.0.len() > 1 { LIFETIME_S } else { LONE_LIFETIME_S };
         if self.renewed.is_none_or(|at| at.elapsed() >= Duration::from_secs(lifetime_s / 5)) {
-            self.renew(lifetime_s).await?;
+            let name = lease_name(&self.name);
+            if !may_skip_renewal(&self.registry, self.member.as_ref(), &name, self.revision) {
+                self.revision = self.renew(lifetime_s).await?;
+            }
             self.renewed = Some(Instant::now());
         }
         let live = self.live().await?;
@@ -130,7 +136,7 @@ impl Presence {
         Ok(())
     }
 
-    async fn renew(&self, lifetime_s: u64) -> Result<(), Status> {
+    async fn renew(&self, lifetime_s: u64) -> Result<u64, Status> {
         let name = lease_name(&self.name);
         let mut lease = json!({
             "apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
@@ -166,6 +172,17 @@ impl Presence {
         addresses.dedup();
         Ok(addresses)
     }
+}
+
+/// Whether a server may [skip the renewal](Registry::may_skip_renewal) of one of its Leases. `member` is its embedded store, which
+/// must have no other members.
+pub fn may_skip_renewal(
+    registry: &Registry,
+    member: Option<&store::Handle>,
+    lease: &str,
+    revision: u64,
+) -> bool {
+    member.is_some_and(|member| member.raft().is_whole_group()) && registry.may_skip_renewal(lease, revision)
 }
 
 /// On the leader: by how many log entries each member that answers is behind it.
@@ -230,18 +247,22 @@ pub(crate) fn write_options() -> WriteOptions {
     WriteOptions { field_manager: "kontiki".to_owned(), ..WriteOptions::default() }
 }
 
-/// Merges an object into the one that is stored, or creates it.
-async fn upsert(registry: &Registry, resource: GroupVersionResource, object: Value) -> Result<(), Status> {
+/// Merges an object into the one that is stored, or creates it. Returns the revision that it wrote, or 0.
+async fn upsert(registry: &Registry, resource: GroupVersionResource, object: Value) -> Result<u64, Status> {
+    let revision = |written: registry::Written| {
+        let stored: Value = serde_json::from_slice(&written.json).unwrap_or_default();
+        api::meta::resource_version(&stored).parse::<u64>().unwrap_or(0)
+    };
     let target = Target::new(resource, api::meta::namespace(&object), api::meta::name(&object));
     match registry.patch(&ourselves(), &target, PatchBody::Merge(object.clone()), &write_options()).await {
         Err(status) if status.is(Reason::NotFound) => {
             match registry.create(&ourselves(), &target, object, &write_options()).await {
                 // Another server was faster, with the same.
-                Err(status) if status.is(Reason::AlreadyExists) => Ok(()),
-                created => created.map(drop),
+                Err(status) if status.is(Reason::AlreadyExists) => Ok(0),
+                created => created.map(revision),
             }
         }
-        patched => patched.map(drop),
+        patched => patched.map(revision),
     }
 }
 

@@ -57,6 +57,7 @@ mod contract;
 mod custom;
 mod delta;
 pub mod flow_control;
+mod idle_leases;
 mod json;
 pub mod limits;
 pub mod offload;

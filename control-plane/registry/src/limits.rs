@@ -67,6 +67,9 @@ pub const PAGES_AGE_MAX: Duration = Duration::from_secs(300);
 /// Pause between two notes of which revision was the newest when.
 pub const HORIZON_STEP: Duration = Duration::from_secs(20);
 
+/// How long a lone server keeps renewing one of its Leases after a read. Candidates poll every two seconds by default.
+pub const LEASE_READER_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// Time between two checks that the caches are current. Each is one round between the members of the store.
 pub const FRESHNESS_TICK: Duration = Duration::from_millis(500);
 /// Ticks without an answer of the store, or without progress of caches that are behind, after which a server is stale. Five

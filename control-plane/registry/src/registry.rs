@@ -208,6 +208,7 @@ impl Registry {
         if let Some(view) = &self.view {
             return Box::pin(past::objects::get(&self.core, view, target)).await;
         }
+        self.core.idle_leases.record_read(target);
         across_replacement(|| verbs::get::get(&self.core, target, resource_version)).await
     }
 

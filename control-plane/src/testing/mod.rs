@@ -22,6 +22,8 @@ mod fault_tests;
 mod faults;
 #[cfg(test)]
 mod history_tests;
+#[cfg(test)]
+mod idle_tests;
 mod limits;
 mod manifests;
 mod network;

@@ -3,6 +3,8 @@
 //! Upstream asks the health endpoints of processes on its own machine. Here the parts may run anywhere; whoever leads renews a
 //! Lease, and the store answers or does not.
 
+use std::time::Duration;
+
 use api::{GroupVersionResource, Status, objects::Target};
 use jiff::{SignedDuration, Timestamp};
 use registry::{Encoded, Listed, Resource};
@@ -43,9 +45,10 @@ async fn all(context: &Context) -> Vec<Value> {
     for (name, lease) in LED {
         let leases = GroupVersionResource::new("coordination.k8s.io", "v1", "leases");
         let found = context.registry.get(&Target::new(leases, "kube-system", lease), "").await;
+        let skipped = context.registry.since_skipped_renewal(lease);
         let health = found.map_err(|status| status.message).and_then(|json| {
             let lease = serde_json::from_slice(&json).map_err(|error| error.to_string())?;
-            is_led(&lease, Timestamp::now())
+            is_led(&lease, skipped, Timestamp::now())
         });
         all.push(component(name, health));
     }
@@ -54,13 +57,13 @@ async fn all(context: &Context) -> Vec<Value> {
     all
 }
 
-/// Whether somebody renews a Lease.
-fn is_led(lease: &Value, now: Timestamp) -> Result<(), String> {
+/// Whether the holder of a Lease is alive. `skipped` is the time since a holder in this server last skipped a renewal.
+fn is_led(lease: &Value, skipped: Option<Duration>, now: Timestamp) -> Result<(), String> {
     let renewed = lease.pointer("/spec/renewTime").and_then(Value::as_str);
     let renewed: Option<Timestamp> = renewed.and_then(|time| time.parse().ok());
     let lasts = lease.pointer("/spec/leaseDurationSeconds").and_then(Value::as_i64).unwrap_or(0);
     let holder = lease.pointer("/spec/holderIdentity").and_then(Value::as_str).unwrap_or_default();
-    match renewed {
+    match renewed.max(skipped.and_then(|ago| now.checked_sub(ago).ok())) {
         Some(renewed)
             if !holder.is_empty() && now.duration_since(renewed) <= SignedDuration::from_secs(lasts) =>
         {
@@ -86,8 +89,11 @@ mod tests {
     fn a_component_is_healthy_while_it_renews_its_lease() {
         let now: Timestamp = "2026-01-01T00:00:20Z".parse().unwrap();
         let lease = |holder: &str, renewed: &str| json!({"spec": {"holderIdentity": holder, "leaseDurationSeconds": 15, "renewTime": renewed}});
-        assert!(is_led(&lease("a", "2026-01-01T00:00:10.000000Z"), now).is_ok());
-        assert!(is_led(&lease("a", "2026-01-01T00:00:01.000000Z"), now).is_err());
-        assert!(is_led(&lease("", "2026-01-01T00:00:10.000000Z"), now).is_err());
+        assert!(is_led(&lease("a", "2026-01-01T00:00:10.000000Z"), None, now).is_ok());
+        assert!(is_led(&lease("a", "2026-01-01T00:00:01.000000Z"), None, now).is_err());
+        let idle = lease("a", "2025-01-01T00:00:00.000000Z");
+        assert!(is_led(&idle, Some(Duration::from_secs(2)), now).is_ok());
+        assert!(is_led(&idle, Some(Duration::from_secs(16)), now).is_err());
+        assert!(is_led(&lease("", "2026-01-01T00:00:10.000000Z"), None, now).is_err());
     }
 }

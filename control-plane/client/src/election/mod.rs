@@ -79,7 +79,13 @@ pub(crate) struct Resources {
     pub liveness: Option<Liveness>,
     /// Called during a campaign with the server's message if access to the Lease is forbidden, and with `None` if it is allowed.
     pub on_access: Option<Arc<OnAccess>>,
+    /// Without it, every renewal is written.
+    pub may_skip_renewal: Option<MaySkipRenewal>,
 }
+
+/// Decides whether a leader may skip a renewal, given the name of its Lease and the revision at which it last wrote it. It must
+/// return false if the Lease has changed since, or if there may be another candidate.
+pub type MaySkipRenewal = Arc<dyn Fn(&str, u64) -> bool + Send + Sync>;
 
 type OnAccess = dyn Fn(Option<String>) + Send + Sync;
 
@@ -121,7 +127,11 @@ impl Elector {
     pub fn new(mut context: Context, options: Options, resources: Resources) -> Self {
         context.connect = resources.liveness.as_ref().map(|liveness| liveness.connect.clone());
         let objects = resources.objects.clone().unwrap_or_else(|| context.client.objects().clone());
-        let lock = Lock { client: Client::new(objects), options };
+        let lock = Lock {
+            client: Client::new(objects),
+            options,
+            may_skip_renewal: resources.may_skip_renewal.clone(),
+        };
         Self {
             context,
             resources,
@@ -310,6 +320,7 @@ const CAMPAIGN_BACKOFF: Backoff =
 struct Lock {
     client: Client,
     options: Options,
+    may_skip_renewal: Option<MaySkipRenewal>,
 }
 
 impl Lock {
@@ -334,6 +345,11 @@ impl Lock {
             tokio::time::sleep(if has_failed { self.options.retry / 2 } else { self.options.retry }).await;
             if known_bugs::is_on(Bug::K1) && renewed.elapsed() > self.options.retry + Duration::from_secs(1) {
                 return;
+            }
+            let revision = refs::revision(&lease.metadata);
+            if !has_failed && self.may_skip_renewal.as_ref().is_some_and(|may| may(&fence.name, revision)) {
+                renewed = Instant::now();
+                continue;
             }
             let had_failed = std::mem::replace(&mut has_failed, true);
             match tokio::time::timeout(self.call_timeout(), self.renew(&lease, &fence)).await {

@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     Client, Informers,
-    election::{self, Elector, Liveness},
+    election::{self, Elector, Liveness, MaySkipRenewal},
     grpc::Remote,
     isolation::isolated,
     limits,
@@ -51,6 +51,7 @@ pub struct Supervisor {
     informers: Option<Informers>,
     lease: Duration,
     liveness: Option<Liveness>,
+    may_skip_renewal: Option<MaySkipRenewal>,
     runtimes: BTreeMap<String, Handle>,
     monitor: Monitor,
 }
@@ -120,6 +121,7 @@ impl Supervisor {
             informers: None,
             lease: limits::LEASE_DURATION,
             liveness: None,
+            may_skip_renewal: None,
             runtimes: BTreeMap::new(),
             monitor: Monitor::default(),
         }
@@ -170,6 +172,12 @@ impl Supervisor {
     /// Lets standbys replace a leader at once when its process has ended. Without it they wait until the Lease expires.
     pub fn liveness(mut self, liveness: Liveness) -> Self {
         self.liveness = Some(liveness);
+        self
+    }
+
+    /// Lets leaders skip renewals while they have no rival. Only a process that sees all reads of the Leases can know that.
+    pub fn may_skip_renewal(mut self, decide: MaySkipRenewal) -> Self {
+        self.may_skip_renewal = Some(decide);
         self
     }
 
@@ -302,6 +310,7 @@ impl Supervisor {
             informers: self.informers.clone().filter(|_| election.is_none()),
             election,
             liveness: self.liveness.clone(),
+            may_skip_renewal: self.may_skip_renewal.clone(),
             members,
         })
     }
@@ -328,6 +337,7 @@ struct Unit {
     informers: Option<Informers>,
     election: Option<(election::Options, Arc<dyn Objects>)>,
     liveness: Option<Liveness>,
+    may_skip_renewal: Option<MaySkipRenewal>,
     members: Vec<Arc<Member>>,
 }
 
@@ -356,6 +366,7 @@ impl Unit {
             on_access: Some(Arc::new(move |denial: Option<String>| unit.report_lease_access(denial))),
             objects: Some(objects),
             runtime: Some(renewals),
+            may_skip_renewal: self.may_skip_renewal.clone(),
             liveness: self.liveness.clone(),
         };
         Elector::new(context, options, resources).run(move |term| self.clone().lead(term)).await;

@@ -20,6 +20,7 @@ use crate::{
     admission::{self, Lookup, States},
     catalog::{self, StorageLocation},
     contract::{Caller, Encoded},
+    idle_leases::IdleLeases,
     limits,
     outbound::{Authorization, Webhooks},
     past_state,
@@ -33,6 +34,7 @@ pub(crate) struct Core {
     started: Instant,
     pub(crate) catalog: ArcSwap<Catalog>,
     pub(super) leases: Leases,
+    pub(crate) idle_leases: IdleLeases,
     pub(super) ledgers: Ledgers,
     pub(super) conversions: Conversions,
     /// Lent by the transport when it starts.
@@ -60,6 +62,7 @@ impl Core {
             started: Instant::now(),
             catalog,
             leases: Leases::default(),
+            idle_leases: IdleLeases::default(),
             ledgers: Ledgers::default(),
             conversions: Conversions::default(),
             webhooks: OnceLock::new(),

@@ -1,0 +1,99 @@
+//! Decides when a lone server may skip the renewal of a Lease that it holds in `kube-system`.
+//!
+//! A renewal only matters to other candidates, and every candidate, including client-go's, polls the Lease with `get`. The holder
+//! asks at its usual interval, so renewals resume within that interval after the first read. The Lease keeps its duration, so
+//! failover takes as long as ever. A candidate that goes unnoticed takes the Lease over, and fencing stops the former holder
+//! (invariant C4).
+
+use std::{collections::BTreeMap, time::Duration};
+
+use api::{GroupVersionResource, identity::SERVER_LEASE, objects::Target};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::{Registry, limits};
+
+const NAMESPACE: &str = "kube-system";
+
+/// Activity by Lease name. Only holders in this process add entries, so requests cannot grow it.
+#[derive(Default)]
+pub(crate) struct IdleLeases(Mutex<BTreeMap<String, Activity>>);
+
+#[derive(Default)]
+struct Activity {
+    read: Option<Instant>,
+    skipped: Option<Instant>,
+}
+
+impl IdleLeases {
+    /// Records a `get` of any object.
+    pub(crate) fn record_read(&self, target: &Target) {
+        if target.scope.namespace == NAMESPACE
+            && target.scope.resource == leases()
+            && let Some(activity) = self.0.lock().get_mut(&target.name)
+        {
+            activity.read = Some(Instant::now());
+        }
+    }
+
+    fn skip(&self, name: &str) -> bool {
+        let mut all = self.0.lock();
+        let Some(activity) = all.get_mut(name) else {
+            // Earlier reads were not recorded.
+            all.insert(name.to_owned(), Activity::default());
+            return false;
+        };
+        let is_idle = activity.read.is_none_or(|read| read.elapsed() >= limits::LEASE_READER_TIMEOUT);
+        if is_idle {
+            activity.skipped = Some(Instant::now());
+        }
+        is_idle
+    }
+}
+
+impl Registry {
+    /// Whether the holder of a Lease in `kube-system`, which last wrote it at `revision`, may skip a renewal: the Lease is unchanged,
+    /// no client has read it lately, and there is no other API server through which one could.
+    ///
+    /// While the store is full, holders keep trying, because a successful renewal is their signal to retry failed work.
+    pub fn may_skip_renewal(&self, name: &str, revision: u64) -> bool {
+        let Some(leases) = self.cached(&leases()) else { return false };
+        let servers = leases
+            .in_namespace(NAMESPACE)
+            .filter(|lease| lease.labels.iter().any(|(key, _)| key == SERVER_LEASE))
+            .count();
+        let is_unchanged =
+            leases.get(NAMESPACE, name).is_some_and(|lease| lease.revision.cast_unsigned() == revision);
+        let is_healthy = !self.is_store_full() && !self.readiness().is_stale;
+        servers <= 1 && is_unchanged && is_healthy && self.core.idle_leases.skip(name)
+    }
+
+    /// The time since the holder of a Lease in `kube-system` last skipped a renewal, which shows that it was alive.
+    pub fn since_skipped_renewal(&self, name: &str) -> Option<Duration> {
+        let skipped = self.core.idle_leases.0.lock().get(name)?.skipped?;
+        Some(skipped.elapsed())
+    }
+}
+
+fn leases() -> GroupVersionResource {
+    GroupVersionResource::new("coordination.k8s.io", "v1", "leases")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_lease_is_renewed_only_while_it_has_readers() {
+        let idle = IdleLeases::default();
+        assert!(!idle.skip("a"));
+        idle.record_read(&Target::new(leases(), NAMESPACE, "b"));
+        idle.record_read(&Target::new(leases(), "default", "a"));
+        assert!(idle.skip("a"));
+        assert_eq!(idle.0.lock().len(), 1);
+        idle.record_read(&Target::new(leases(), NAMESPACE, "a"));
+        assert!(!idle.skip("a"));
+        tokio::time::sleep(limits::LEASE_READER_TIMEOUT).await;
+        assert!(idle.skip("a"));
+    }
+}
