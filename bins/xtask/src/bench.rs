@@ -8,7 +8,7 @@ pub struct Options {
     /// Measure what is made for other machines (`make dist`), and not what `make up` builds.
     #[arg(long)]
     dist: bool,
-    /// Which program: start, fixture, pod, failover, api, scheduler, store, console, net, scale or overhead.
+    /// Which program: start, fixture, pod, failover, api, scheduler, store, console, net, scale, idle or overhead.
     name: String,
     /// What the program is told, such as --quick or --help.
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
@@ -22,7 +22,7 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
     if options.name == "scheduler" {
         packages.extend(["--package", "kontiki-scheduler-bin"]);
     }
-    if ["console", "overhead"].contains(&options.name.as_str()) {
+    if ["console", "idle", "overhead"].contains(&options.name.as_str()) {
         anyhow::ensure!(crate::console::build()?, "the pages of the console cannot be built");
     }
     let profile = ["--profile", if options.dist { "dist" } else { "release" }];

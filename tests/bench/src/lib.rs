@@ -29,6 +29,7 @@ pub mod failover;
 pub mod figures;
 pub mod fixture;
 pub mod grpc;
+pub mod idle;
 pub mod limits;
 pub mod load;
 pub mod machine;

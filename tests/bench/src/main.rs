@@ -33,6 +33,7 @@ enum Program {
     Console(bench::console::Options),
     Net(net::Options),
     Scale(scale::Options),
+    Idle(bench::idle::Options),
     Overhead(bench::overhead::Options),
     /// Simulated nodes, for `scale`
     #[command(hide = true)]
@@ -87,6 +88,7 @@ async fn run(program: Program) -> anyhow::Result<()> {
         Program::Console(options) => bench::console::run(options).await,
         Program::Net(options) => net::run(options).await,
         Program::Scale(options) => scale::run(options).await,
+        Program::Idle(options) => bench::idle::run(options).await,
         Program::Overhead(options) => bench::overhead::run(options).await,
         Program::SimulatedNodes(options) => scale::nodes::run(options).await,
         Program::NoOpServer | Program::InProcessTxns { .. } => unreachable!("they were run above"),

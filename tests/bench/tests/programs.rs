@@ -29,6 +29,7 @@ fn every_program_says_what_it_takes() {
         "store",
         "net",
         "scale",
+        "idle",
         "overhead",
         "console",
     ] {
