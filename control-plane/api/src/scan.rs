@@ -3,6 +3,8 @@
 //! The input must be valid JSON, because skipped values are not validated. Whitespace between tokens or an escaped key can
 //! make a function return `None`; the caller then parses the whole object.
 
+use std::hash::{BuildHasher as _, RandomState};
+
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::{Map, Value};
 
@@ -31,6 +33,31 @@ impl Selection {
         selection
     }
 
+    /// Selects everything but some fields. Each row has parent paths, joined by dots, and the fields to omit from each parent.
+    pub fn without(rows: &[(&[&str], &[&str])]) -> Self {
+        let mut selection = Self::leaf(true);
+        for &(parents, fields) in rows {
+            for parent in parents {
+                for &field in fields {
+                    selection.set(parent.split('.').chain([field]), false);
+                }
+            }
+        }
+        selection
+    }
+
+    /// Returns the JSON text of `object` with only the selected fields.
+    pub fn filter(&self, object: &str) -> Option<String> {
+        let mut out = String::with_capacity(object.len());
+        self.copy_object(object, &mut out)?;
+        Some(out)
+    }
+
+    /// Hashes the selected fields of `object`. The random `key` prevents crafted collisions.
+    pub fn digest(&self, object: &str, key: &RandomState) -> Option<u64> {
+        self.filter(object).map(|text| key.hash_one(text))
+    }
+
     /// Parses the selected fields of `object`.
     pub fn parse(&self, object: &str) -> Option<Value> {
         self.value(object).map(|(value, _)| value)
@@ -53,6 +80,41 @@ impl Selection {
                 self.fields[at].1.set(path, keep);
             }
         }
+    }
+
+    fn copy_value<'t>(&self, text: &'t str, out: &mut String) -> Option<&'t str> {
+        if self.fields.is_empty() || !(text.starts_with('{') || text.starts_with("[{")) {
+            let rest = skip(text)?;
+            out.push_str(&text[..text.len() - rest.len()]);
+            return Some(rest);
+        }
+        if text.starts_with('{') {
+            return self.copy_object(text, out);
+        }
+        let mut rest = text;
+        while let Some(item) = rest.strip_prefix(['[', ',']) {
+            out.push_str(&rest[..1]);
+            rest = self.copy_object(item, out)?;
+        }
+        out.push(']');
+        rest.strip_prefix(']')
+    }
+
+    fn copy_object<'t>(&self, text: &'t str, out: &mut String) -> Option<&'t str> {
+        let unlisted = Self::leaf(self.keep);
+        out.push('{');
+        let rest = each_field(text, |key, text| {
+            let field =
+                self.fields.iter().find(|(name, _)| name == key).map_or(&unlisted, |(_, field)| field);
+            if !field.keep && field.fields.is_empty() {
+                return skip(text);
+            }
+            let opening = if out.ends_with('{') { "\"" } else { ",\"" };
+            out.extend([opening, key, "\":"]);
+            field.copy_value(text, out)
+        })?;
+        out.push('}');
+        Some(rest)
     }
 
     fn value<'t>(&self, text: &'t str) -> Option<(Value, &'t str)> {
@@ -218,6 +280,16 @@ mod tests {
             assert_eq!(skip(&text), Some(",[]]"), "{text}");
             assert_eq!(skip_list(&text).is_none(), string.contains('\\'), "{text}");
         }
+    }
+
+    #[test]
+    fn filtered_text_has_only_the_selected_fields() {
+        let text = r#"{"a":[{"b":1,"c":[2]},{"b":"]"}],"d":{"a":"{","b":[],"c":1},"e":null,"f":[]}"#;
+        let selection = Selection::without(&[(&["a", "d", "e", "f"], &["b"])]);
+        let expected = r#"{"a":[{"c":[2]},{}],"d":{"a":"{","c":1},"e":null,"f":[]}"#;
+        assert_eq!(selection.filter(text).as_deref(), Some(expected));
+        assert_eq!(Selection::only([["d", "c"]]).filter(text).as_deref(), Some(r#"{"d":{"c":1}}"#));
+        assert_eq!(selection.filter(r#"{"a":[{}, {}]}"#), None);
     }
 
     #[test]

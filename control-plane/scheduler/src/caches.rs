@@ -45,6 +45,7 @@ pub(crate) struct Caches {
 impl Caches {
     pub(crate) fn new(informers: &Informers) -> Self {
         let pods = informers.custom::<KnownPod>(&resource_of::<Pod>(), Selection::default());
+        pods.decode_with(crate::known::decoder());
         let recent = Interner::default();
         pods.share_with(move |pod, other| pod.share(other, &recent));
         Self {

@@ -1,4 +1,5 @@
-//! Decodes only the fields of a pod that [`Pod::read`](crate::pod::Pod::read) reads. Who needs another field there adds it here.
+//! Decodes only the fields of a pod that [`Pod::read`](crate::pod::Pod::read) reads. Who needs another field there adds it here,
+//! and checks that [`decoder`](crate::known::decoder) does not skip it.
 //!
 //! Every change of every pod is decoded, and all pods at a start. Most of that time would go to probes, mounts, environment and
 //! the states of containers.

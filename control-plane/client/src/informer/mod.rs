@@ -276,6 +276,16 @@ impl<K: Cached> Informer<K> {
         self.shared.store.write().share = Some(Arc::new(share));
     }
 
+    /// Sets a faster decoder, which receives the JSON of an object and the cached object of the same name. It must return the same
+    /// result as deserialization, or `None` to fall back to it.
+    pub fn decode_with(&self, decode: impl Fn(&str, Option<&K>) -> Option<K> + Send + Sync + 'static) {
+        let decode = move |json: &str, previous: Option<Arc<dyn Stored>>| -> Option<Arc<dyn Stored>> {
+            let object = decode(json, previous.as_ref().map(|previous| typed_ref::<K>(&**previous)))?;
+            Some(Arc::new(object.compacted()))
+        };
+        self.shared.store.write().fast_decode = Some(Arc::new(decode));
+    }
+
     /// For a custom resource that most clusters lack and every node follows: while it is not installed, it is asked for less often.
     pub fn usually_absent(self) -> Self {
         self.shared.is_usually_absent.store(true, Ordering::Relaxed);

@@ -211,13 +211,30 @@ impl Reflector {
 
     /// An object that is not of its type is left out: it must not blind us to all others.
     fn decode(&self, body: &[u8]) -> Option<Arc<dyn Stored>> {
-        let why = match isolated("decoding an object", || (self.decoder)(&managed_fields::cut(body))) {
+        let decode = || {
+            let body = managed_fields::cut(body);
+            self.fast_decode(&body).map_or_else(|| (self.decoder)(&body), Ok)
+        };
+        let why = match isolated("decoding an object", decode) {
             Some(Ok(object)) => return Some(object),
             Some(Err(failure)) => chain(&failure),
             None => "an internal error".to_owned(),
         };
         report(self.recorder.get(), body, &why);
         None
+    }
+
+    fn fast_decode(&self, body: &[u8]) -> Option<Arc<dyn Stored>> {
+        let decode = self.informer.store.read().fast_decode.clone()?;
+        let json = std::str::from_utf8(body).ok()?;
+        let (mut namespace, mut name) = ("", "");
+        api::scan::metadata(json, |key, text| match key {
+            "namespace" => namespace = text.trim_matches('"'),
+            "name" => name = text.trim_matches('"'),
+            _ => {}
+        })?;
+        let previous = self.informer.store.read().find(namespace, name);
+        decode(json, previous)
     }
 }
 

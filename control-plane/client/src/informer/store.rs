@@ -23,6 +23,10 @@ const OWNER: &str = "owner";
 /// Lets the first object use the memory of the second for the parts in which they are equal.
 pub(super) type Share = Arc<dyn Fn(&mut dyn Stored, &dyn Stored) + Send + Sync>;
 
+/// See [`super::Informer::decode_with`].
+pub(super) type FastDecode =
+    Arc<dyn Fn(&str, Option<Arc<dyn Stored>>) -> Option<Arc<dyn Stored>> + Send + Sync>;
+
 /// Says which entries an object has in an index.
 pub(super) type Values = Box<dyn Fn(&dyn Stored) -> Vec<String> + Send + Sync>;
 
@@ -47,6 +51,7 @@ pub(super) struct Store {
     objects: BTreeSet<Entry>,
     indexes: BTreeMap<&'static str, Index>,
     pub(super) share: Option<Share>,
+    pub(super) fast_decode: Option<FastDecode>,
     revision: u64,
 }
 
@@ -57,7 +62,13 @@ struct Index {
 
 impl Default for Store {
     fn default() -> Self {
-        let mut store = Self { objects: BTreeSet::new(), indexes: BTreeMap::new(), share: None, revision: 0 };
+        let mut store = Self {
+            objects: BTreeSet::new(),
+            indexes: BTreeMap::new(),
+            share: None,
+            fast_decode: None,
+            revision: 0,
+        };
         store.add_index(OWNER, Box::new(owner_uids));
         store
     }

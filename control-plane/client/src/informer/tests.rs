@@ -191,3 +191,19 @@ async fn later_changes_leave_out_what_is_present() {
     rig.client.create(&config("b")).await.unwrap();
     assert_eq!(Vec::from_iter(changes.next_batch().await), [ObjectKey::new("ns", "b")]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_custom_decoder_receives_the_cached_object_and_may_fall_back() {
+    let rig = rig().await;
+    rig.informer.decode_with(|json, previous| {
+        let data = previous?.data.clone();
+        Some(ConfigMap { data, ..serde_json::from_str::<ConfigMap>(json).ok()? })
+    });
+    let mut changes = rig.informer.changes();
+    let patch = json!({"data": {"k": "v"}, "immutable": true});
+    rig.client.merge::<ConfigMap>("ns", "a", &patch).await.unwrap();
+    rig.client.create(&config("b")).await.unwrap();
+    wait_until(&mut changes, &rig.informer, &["a", "b"]).await;
+    let all = rig.informer.list();
+    assert_eq!((all[0].immutable, all[0].data.is_some()), (Some(true), false));
+}

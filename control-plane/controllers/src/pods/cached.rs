@@ -4,11 +4,12 @@
 //! another field adds it here. What the pods of one workload have in common, they hold once.
 
 use std::{
-    hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher},
+    hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, RandomState},
     ops::Deref,
     sync::Arc,
 };
 
+use api::scan::Selection;
 use client::{informer::Interner, labels::Labels, refs};
 use k8s_openapi::{
     Metadata, Resource,
@@ -37,6 +38,8 @@ pub(crate) struct Pod {
     labels: Option<Arc<Labels>>,
     annotations: Option<List<(String, String)>>,
     pub(crate) spec: Option<PodSpec>,
+    /// The digest of the text from which [`decoder`] read `spec`.
+    spec_digest: Option<u64>,
     pub(crate) status: Option<PodStatus>,
 }
 
@@ -171,6 +174,24 @@ impl Pod {
     }
 }
 
+/// Returns a decoder that skips large fields that [`Pod`] lacks, and reuses the previous spec if its text is unchanged.
+pub(super) fn decoder() -> impl Fn(&str, Option<&Pod>) -> Option<Pod> + Send + Sync + 'static {
+    let used = Selection::without(&[
+        (&["spec.containers", "spec.initContainers"], &["args", "command", "env", "envFrom", "volumeMounts"]),
+        (&["spec.volumes"], &["configMap", "downwardAPI", "projected", "secret"]),
+    ]);
+    let (spec, rest, key) = (Selection::only([["spec"]]), Selection::except(&["spec"]), RandomState::new());
+    move |json: &str, previous: Option<&Pod>| {
+        let json = used.filter(json)?;
+        let spec_digest = Some(spec.digest(&json, &key)?);
+        let Some(previous) = previous.filter(|previous| previous.spec_digest == spec_digest) else {
+            return Some(Pod { spec_digest, ..serde_json::from_str::<Pod>(&json).ok()? });
+        };
+        let pod: Pod = serde_json::from_str(&rest.filter(&json)?).ok()?;
+        Some(Pod { spec: previous.spec.clone(), spec_digest, ..pod })
+    }
+}
+
 fn share<T: Clone + PartialEq>(own: &mut T, other: &T) {
     if own == other {
         own.clone_from(other);
@@ -194,7 +215,7 @@ impl From<Written> for Pod {
         if let Some(conditions) = status.as_mut().and_then(|status| status.conditions.as_mut()) {
             conditions.retain(|one| is_of_job || !ROUTINE_CONDITIONS.contains(&one.type_.as_str()));
         }
-        Self { metadata, labels, annotations, spec, status }
+        Self { metadata, labels, annotations, spec, spec_digest: None, status }
     }
 }
 
@@ -259,5 +280,31 @@ impl Metadata for Pod {
 impl Serialize for Pod {
     fn serialize<S: Serializer>(&self, _: S) -> Result<S::Ok, S::Error> {
         Err(S::Error::custom("only a part of the pod is known, so it must be patched"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_spec_is_decoded_again_only_if_it_changed() {
+        let decode = decoder();
+        let read = |node: &str, phase: &str, previous: Option<&Pod>| {
+            let spec = json!({"nodeName": node, "containers": [{"name": "c", "env": [{"name": "A"}]}]});
+            let json =
+                json!({"metadata": {"name": "p"}, "spec": spec, "status": {"phase": phase}}).to_string();
+            let pod = decode(&json, previous).unwrap();
+            assert_eq!(Pod { spec_digest: None, ..pod.clone() }, serde_json::from_str::<Pod>(&json).unwrap());
+            pod
+        };
+        let containers = |pod: &Pod| pod.spec.as_ref().unwrap().containers.as_ptr();
+        let pending = read("", "Pending", None);
+        let bound = read("n", "Pending", Some(&pending));
+        let running = read("n", "Running", Some(&bound));
+        assert_ne!(containers(&pending), containers(&bound));
+        assert_eq!(containers(&bound), containers(&running));
     }
 }

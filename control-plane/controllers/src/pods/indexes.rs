@@ -19,6 +19,7 @@ const ORPHANS: &str = "orphans";
 /// All pods.
 pub(crate) fn follow(informers: &Informers) -> Informer<Pod> {
     let pods = informers.get::<Pod>();
+    pods.decode_with(super::cached::decoder());
     let recent = Interner::default();
     pods.share_with(move |pod, other| pod.share(other, &recent));
     pods.add_index(BY_NODE, |pod| match node_name(pod) {
