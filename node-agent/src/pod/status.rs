@@ -51,7 +51,11 @@ pub fn generate(context: Context<'_>, plan: &Plan, node: &Node, last: &PodStatus
         let before = known.iter().flatten().find(|s| s.name == c.name);
         rows.push(container(context, plan, node, role, c, before));
     }
-    let ephemeral = ephemeral(context, plan, node, last);
+    let mut ephemeral = ephemeral(context, plan, node, last);
+    // The kubelet always writes `lastState`, and clients that read plain JSON rely on the key.
+    for row in init.iter_mut().chain(&mut regular).chain(&mut ephemeral) {
+        row.last_state.get_or_insert_default();
+    }
     let stop = context.memory.stopped.as_ref().or(plan.stop.as_ref());
     // A pod that the node refused has no containers, not even some that wait.
     let is_refused =

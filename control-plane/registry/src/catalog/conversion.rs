@@ -71,6 +71,10 @@ fn scaler_to_v1(object: &mut Value) {
         set(object, &["status", "currentCPUUtilizationPercentage"], used);
     }
     take(object, &["status", "conditions"]);
+    // Only `v2` omits this field when it is zero.
+    if let Some(status) = object.get_mut("status").and_then(Value::as_object_mut) {
+        status.entry("currentReplicas").or_insert(json!(0));
+    }
 }
 
 fn scaler_to_v2(object: &mut Value) {

@@ -19,7 +19,11 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::{encryption::is_sealed, nulls::WithNulls, project};
+use super::{
+    encryption::is_sealed,
+    nulls::{WithNulls, with_spec_nulls},
+    project,
+};
 use crate::{
     contract::{Encoded, Fields},
     limits,
@@ -86,7 +90,7 @@ pub(crate) fn encode_with(object: &Value, unparsed: &Unparsed) -> Result<Bytes, 
         .into_iter()
         .filter(|(key, _)| !matches!(*key, "apiVersion" | "kind" | "metadata"))
     {
-        if key == "spec" && !unparsed.spec.is_empty() {
+        if key == "spec" && (object["spec"].is_object() || !unparsed.spec.is_empty()) {
             separator(&mut out);
             out.extend_from_slice(b"\"spec\":");
             let parsed = object["spec"].as_object().into_iter().flat_map(sorted);
@@ -162,6 +166,8 @@ pub(crate) fn wire(stored: &[u8], revision: i64) -> Result<Bytes, Error> {
     if magic != MAGIC || offset == 0 || offset >= text.len() {
         return Err(Error::Layout);
     }
+    let completed = with_spec_nulls(&text[..offset], text);
+    let text = completed.as_deref().unwrap_or(text);
     // A dry run that would create: there is no resource version yet.
     if revision == 0 {
         return Ok(Bytes::copy_from_slice(text));
@@ -276,6 +282,14 @@ mod tests {
         let mut expected = encoded.tree().unwrap();
         expected["metadata"]["resourceVersion"] = json!("9");
         assert_eq!(gone.tree().unwrap(), expected);
+    }
+
+    #[test]
+    fn nulls_in_a_spec_are_served_but_not_stored() {
+        let object = json!({"apiVersion": "v1", "kind": "LimitRange", "metadata": {"name": "x"}, "spec": {}});
+        let stored = encode(&object).unwrap();
+        assert!(stored.ends_with(br#""spec":{}}"#));
+        assert!(wire(&stored, 7).unwrap().ends_with(br#""spec":{"limits":null}}"#));
     }
 
     #[test]

@@ -4,8 +4,8 @@
 //! The nulls exist only in encoded objects. They are added by encoding, so reads copy bytes, and removed by parsing, so the verbs
 //! see the same tree whether or not an object was stored with them.
 //!
-//! Nothing is added within a `spec`. Controllers hash it, and a server of the previous version would take a stored null there for a
-//! change: it would increment the generation, or reject every update of an object whose spec is immutable.
+//! No null is stored within a `spec`. A server of the previous version would take it for a change: it would increment the generation,
+//! or reject every update of an object whose spec is immutable. For [`NULLABLE_SPECS`] they are added when a stored value is decoded.
 
 use std::{collections::BTreeMap, sync::LazyLock};
 
@@ -14,10 +14,15 @@ use api::{
     schema::{Field, Format, Shape, Table, TypeId},
 };
 use serde::{Serialize, Serializer};
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, value::RawValue};
 
 /// Levels of types that are searched. It only guards against a recursive type.
 const DEPTH_MAX: usize = 12;
+
+/// The kinds whose spec gets nulls, which costs one more parse per revision. Pods and workloads are left out: they are large and change
+/// often, and have nullable fields only in rare volume sources and Job policies.
+const NULLABLE_SPECS: [&str; 6] =
+    ["CSINode", "Ingress", "LimitRange", "PersistentVolumeClaim", "ResourceClaim", "ResourceClaimTemplate"];
 
 static NULL: Value = Value::Null;
 
@@ -72,6 +77,22 @@ pub(crate) fn with_nulls(object: &Value) -> serde_json::Result<Value> {
     serde_json::to_value(WithNulls::new(object))
 }
 
+/// Adds the nulls within `spec` to the text of a stored object, if it can have any. `head` is the text before the fields of `metadata`.
+pub(super) fn with_spec_nulls(head: &[u8], text: &[u8]) -> Option<Vec<u8>> {
+    let kind = head.strip_suffix(b"\",\"metadata\":{")?.rsplit(|byte| *byte == b'"').next()?;
+    let kind = NULLABLE_SPECS.into_iter().find(|name| name.as_bytes() == kind)?;
+    let fields: BTreeMap<&str, &RawValue> = serde_json::from_slice(text).ok()?;
+    let api_version = fields.get("apiVersion")?.get().trim_matches('"');
+    let nullable = Nullable::of_kind(api_version, kind)?.nested.get("spec")?;
+    let spec = fields.get("spec")?.get();
+    let start = spec.as_ptr().addr() - text.as_ptr().addr();
+    let tree: Value = serde_json::from_str(spec).ok()?;
+    let mut out = text[..start].to_vec();
+    serde_json::to_writer(&mut out, &WithNulls(&tree, Some(nullable))).ok()?;
+    out.extend_from_slice(&text[start + spec.len()..]);
+    Some(out)
+}
+
 /// Removes the nulls that encoding adds.
 pub(crate) fn without_nulls(mut object: Value) -> Value {
     if let Some(nullable) = Nullable::of_object(&object) {
@@ -82,32 +103,37 @@ pub(crate) fn without_nulls(mut object: Value) -> Value {
 
 impl Nullable {
     fn of_object(object: &Value) -> Option<&'static Self> {
+        Self::of_kind(object["apiVersion"].as_str()?, object["kind"].as_str()?)
+    }
+
+    fn of_kind(api_version: &str, kind: &str) -> Option<&'static Self> {
         type ByKind = BTreeMap<String, Nullable>;
         static BY_API_VERSION: LazyLock<BTreeMap<String, ByKind>> = LazyLock::new(|| {
             let mut all = BTreeMap::<String, ByKind>::new();
             for (gvk, ty) in Table::builtin().kinds() {
-                if let Some(nullable) = Nullable::of_type(ty, DEPTH_MAX) {
+                let with_spec = NULLABLE_SPECS.contains(&gvk.kind.as_str());
+                if let Some(nullable) = Nullable::of_type(ty, with_spec, DEPTH_MAX) {
                     all.entry(gvk.api_version()).or_default().insert(gvk.kind.clone(), nullable);
                 }
             }
             all
         });
-        BY_API_VERSION.get(object["apiVersion"].as_str()?)?.get(object["kind"].as_str()?)
+        BY_API_VERSION.get(api_version)?.get(kind)
     }
 
-    fn of_type(ty: TypeId, depth: usize) -> Option<Self> {
+    fn of_type(ty: TypeId, with_spec: bool, depth: usize) -> Option<Self> {
         let depth = depth.checked_sub(1)?;
         let shape = &Table::builtin().get(ty).shape;
         if let Shape::List { item, .. } = shape {
-            return Self::of_type(*item, depth);
+            return Self::of_type(*item, with_spec, depth);
         }
         let Shape::Object { fields, .. } = shape else { return None };
         let mut found = Self::default();
-        for field in fields.iter().filter(|field| field.name != "spec") {
+        for field in fields.iter().filter(|field| with_spec || field.name != "spec") {
             if is_null_when_unset(field) {
                 found.fields.push(field.name.as_str());
             }
-            if let Some(nested) = Self::of_type(field.ty, depth) {
+            if let Some(nested) = Self::of_type(field.ty, with_spec, depth) {
                 found.nested.insert(field.name.as_str(), nested);
             }
         }

@@ -155,7 +155,7 @@ impl Core {
 
 /// What is stored under a claim: for an address the `IPAddress` object that upstream would make.
 fn record(claim: &Claim, holder: &Value) -> Value {
-    let parent = json!({"group": "", "resource": "services", "namespace": api::meta::namespace(holder),
+    let parent = json!({"resource": "services", "namespace": api::meta::namespace(holder),
         "name": api::meta::name(holder)});
     let mut metadata = json!({"name": claim.name(), "uid": clock::uid(), "creationTimestamp": clock::now()});
     match claim {

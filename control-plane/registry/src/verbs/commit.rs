@@ -6,7 +6,7 @@ use api::{Status, apply, meta, objects::Target, pointer::Pointer as _, quota::Ch
 use bytes::Bytes;
 use serde_json::Value;
 
-use super::{Core, facet::Facet, fence, list_limits, metadata, quota};
+use super::{Core, facet::Facet, fence, list_limits, metadata, quota, zero_values};
 use crate::{
     Resource,
     admission::{self, Admitted, Mutated, Operation, Request, Warnings},
@@ -114,10 +114,23 @@ impl Write<'_> {
         Ok(mutated)
     }
 
+    /// Sets the fields that the server computes for a new object.
+    pub(super) fn prepare_create(&self, object: &mut Value) {
+        self.row.strategy.prepare_create(self.context(), object);
+        if self.row.has_status()
+            && let Some(schema) = self.builtin_schema()
+        {
+            zero_values::add_status(schema.table(), schema.ty, object);
+        }
+    }
+
     /// Restores what this write may not touch, and sets what follows from the rest.
     pub(super) fn prepare(&self, old: &Value, new: &mut Value) {
         match self.facet {
             Facet::Main | Facet::Scale | Facet::EphemeralContainers | Facet::Resize => {
+                if let Some(schema) = self.builtin_schema() {
+                    zero_values::align(schema.table(), schema.ty, old, new);
+                }
                 self.row.strategy.prepare_update(self.context(), old, new);
                 metadata::count_generation(self.row, old, new);
             }
@@ -191,6 +204,10 @@ impl Write<'_> {
             }
             _ => self.row.schema.clone(),
         }
+    }
+
+    fn builtin_schema(&self) -> Option<Schema> {
+        self.stored_schema().filter(|schema| !schema.table().is_custom())
     }
 
     /// Asks the kind what is wrong.

@@ -176,7 +176,10 @@ impl Lookup for Core {
 
     async fn object(&self, target: &Target) -> Result<Option<Value>, Status> {
         match super::get::get(self, target, "0").await {
-            Ok(json) => serde_json::from_slice(&json).map(Some).map_err(Status::internal),
+            Ok(json) => serde_json::from_slice(&json)
+                .map(crate::storage::without_nulls)
+                .map(Some)
+                .map_err(Status::internal),
             Err(status) if status.is(Reason::NotFound) => Ok(None),
             Err(status) => Err(status),
         }

@@ -99,7 +99,7 @@ pub(super) async fn create_object(
         metadata::begin(row, &now, mutated.object_mut());
         let target = Target { name: meta::name(mutated.object()).to_owned(), ..target.clone() };
         let write = Write { target: &target, ..write };
-        row.strategy.prepare_create(write.context(), mutated.object_mut());
+        write.prepare_create(mutated.object_mut());
         write.validate(None, &mut mutated)?;
         if has_version {
             write.judge(None, mutated).await?;

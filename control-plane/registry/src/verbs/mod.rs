@@ -31,5 +31,6 @@ pub(crate) mod update;
 mod view;
 pub(crate) mod watch;
 mod withheld;
+mod zero_values;
 
 pub(crate) use self::{call::Call, core::Core};

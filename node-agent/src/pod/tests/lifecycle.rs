@@ -24,6 +24,7 @@ async fn a_pod_starts_and_becomes_ready() {
     let web = row(&pod, "web").unwrap();
     assert!(web.container_id.as_deref().unwrap().starts_with("fake://container-"));
     assert_eq!((web.restart_count, web.started, web.ready), (0, Some(true), true));
+    assert_eq!(json!(web.last_state), json!({}));
     for (reason, text) in [
         ("Pulling", "Pulling image \"web:1\""),
         ("Pulled", "Successfully pulled image \"web:1\" in "),

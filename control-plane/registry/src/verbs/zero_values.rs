@@ -1,0 +1,66 @@
+//! The fields for which Go writes a zero value when they are unset: structs and quantities that are not pointers, and scalars without
+//! `omitempty`. For kube-apiserver and its clients, such a field is the same whether it is absent or zero.
+
+use api::schema::{Field, Shape, Table, TypeId};
+use serde_json::{Map, Value};
+
+/// Gives a new object the zero value of its status, unless it has a status.
+pub(super) fn add_status(table: &Table, ty: TypeId, object: &mut Value) {
+    if object.get("status").is_none()
+        && let Some(status) = table.field(ty, "status").and_then(|field| zero(table, field))
+    {
+        object["status"] = status;
+    }
+}
+
+/// Undoes the changes from absent to zero and back.
+///
+/// A Go client that reads an object and writes it back adds zero values, such as `divisor: "0"` in a `resourceFieldRef`. Taken for a
+/// change, that would fail the update of a pod and roll out a Deployment. Storing the zero values from the start is not an option:
+/// the templates of new ReplicaSets would differ from those of existing Deployments.
+pub(super) fn align(table: &Table, ty: TypeId, old: &Value, new: &mut Value) {
+    if *old == *new {
+        return;
+    }
+    match (&table.get(ty).shape, old, new) {
+        (Shape::List { item, .. }, Value::Array(old), Value::Array(new)) => {
+            old.iter().zip(new).for_each(|(old, new)| align(table, *item, old, new));
+        }
+        (Shape::Object { fields, .. }, Value::Object(old), Value::Object(new)) => {
+            for field in fields {
+                // Defaulting adds structs to both objects.
+                let is_zero =
+                    |value: &Value| !value.is_object() && zero(table, field).as_ref() == Some(value);
+                match (old.get(&field.name), new.get_mut(&field.name)) {
+                    (Some(before), Some(after)) => align(table, field.ty, before, after),
+                    (None, Some(after)) if is_zero(after) => _ = new.remove(&field.name),
+                    (Some(before), None) if is_zero(before) => {
+                        _ = new.insert(field.name.clone(), before.clone())
+                    }
+                    _ => {}
+                }
+            }
+        }
+        _ => {}
+    }
+}
+
+/// The value that Go writes for an unset field, unless it omits the field or writes `null`.
+fn zero(table: &Table, field: &Field) -> Option<Value> {
+    if field.go.pointer || field.go.omit_zero {
+        return None;
+    }
+    match &table.get(field.ty).shape {
+        Shape::Object { fields, .. } => {
+            let zeros = fields.iter().filter_map(|field| Some((field.name.clone(), zero(table, field)?)));
+            Some(zeros.collect::<Map<_, _>>().into())
+        }
+        Shape::Quantity => Some("0".into()),
+        Shape::IntOrString => Some(0.into()),
+        _ if field.go.omit_empty => None,
+        Shape::String { format: None, .. } => Some("".into()),
+        Shape::Integer { .. } | Shape::Number => Some(0.into()),
+        Shape::Boolean => Some(false.into()),
+        Shape::String { .. } | Shape::Bytes | Shape::List { .. } | Shape::Map { .. } | Shape::Any => None,
+    }
+}
