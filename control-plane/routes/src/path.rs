@@ -38,7 +38,7 @@ pub fn other_readings(path: &str) -> Vec<String> {
     if !path.contains(['%', '\\', ';']) {
         return Vec::new();
     }
-    let decoded = with_slashes(&respelled(path, b"!$&'()*+,;=:@[]^|{}").unwrap_or_default());
+    let decoded = with_slashes(&respelled(path, b"!$&'()*+,;=:@[]^|{}<>`").unwrap_or_default());
     let bare = |path: &str| resolve(path.split('/').map(without_parameters));
     let mut readings = vec![resolve(decoded.split('/')), bare(path), bare(&decoded)];
     readings.retain(|reading| reading != path);
@@ -129,6 +129,7 @@ mod tests {
             assert!(other_readings(path).contains(&"/admin".to_owned()), "{path}");
         }
         assert!(other_readings("/jobs%3Acancel").contains(&"/jobs:cancel".to_owned()));
+        assert!(other_readings("/%3C%60%3E").contains(&"/<`>".to_owned()));
         assert!(other_readings("/a%20b").is_empty());
         assert_eq!(["/a/../b", "/a/..%2Fb", "/a/..;x/b", "/a..b/..c"].map(climbs), [true, true, true, false]);
     }

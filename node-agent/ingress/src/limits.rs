@@ -52,6 +52,9 @@ pub const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
 /// Bytes of the head of a request: twice what ingress-nginx takes, since HTTP/2 counts 32 more for each header.
 pub const HEAD_BYTES_MAX: u32 = 64 * 1024;
 
+/// The longest line of a request head that is buffered for a repair. nginx rejects longer lines.
+pub const REPAIRED_LINE_BYTES_MAX: usize = 8 * 1024;
+
 /// Headers of a request of HTTP/1.1.
 pub const HEADERS_MAX: usize = 500;
 

@@ -2,6 +2,7 @@
 
 mod handshake;
 mod insecure_fallback;
+mod lenient;
 mod proxy_protocol;
 mod tcp;
 mod udp;

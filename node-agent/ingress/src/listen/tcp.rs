@@ -23,7 +23,7 @@ use tokio::{
     time::{Instant, timeout, timeout_at},
 };
 
-use super::{Socket, handshake::Hello, proxy_protocol};
+use super::{Socket, handshake::Hello, lenient::Lenient, proxy_protocol};
 use crate::{
     capacity::{self, ConnectionPermit},
     limits,
@@ -190,7 +190,8 @@ impl Socket {
                 Ok::<_, Infallible>(response)
             }
         });
-        let mut connection = Box::pin(builder.serve_connection_with_upgrades(TokioIo::new(stream), answer));
+        let mut connection =
+            Box::pin(builder.serve_connection_with_upgrades(TokioIo::new(Lenient::new(stream)), answer));
         // Until the version of HTTP is known, no timeout of the library runs.
         let silence = async {
             tokio::time::sleep(limits::HEAD_TIMEOUT).await;

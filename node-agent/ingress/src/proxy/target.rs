@@ -33,6 +33,8 @@ pub fn normalize(head: &mut Parts) -> Option<Host> {
             head.uri = Uri::try_from(format!("{path}{query}")).ok()?;
         }
     }
+    // Health checks use HTTP/1.0 without a host. Many servers reject an empty one, so ingress-nginx sends this placeholder.
+    let authority = if authority.is_empty() { HeaderValue::from_static("_") } else { authority };
     Some(Host { authority, name })
 }
 

@@ -128,3 +128,51 @@ async fn an_event_names_the_setting_that_opens_a_port_on_a_node() {
     })
     .await;
 }
+
+/// Sends a request line and headers as they are, and returns the status code.
+async fn raw_status(site: &Site, head: &[u8]) -> u16 {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    let mut stream = tokio::net::TcpStream::connect(site.at(PLAIN)).await.unwrap();
+    stream.write_all(&[head, b"\r\n\r\n"].concat()).await.unwrap();
+    let mut start = [0; 12];
+    tokio::time::timeout(PATIENCE, stream.read_exact(&mut start)).await.unwrap().unwrap();
+    std::str::from_utf8(&start[9..]).unwrap().parse().unwrap()
+}
+
+#[tokio::test]
+async fn malformed_requests_that_nginx_accepts_reach_the_pod() {
+    let (site, pod) = guarded().await;
+    for (head, key, expected) in [
+        (&b"GET /<`>?q={\"a\":`<`} HTTP/1.1\r\nHost: a.io"[..], "uri", "/%3C%60%3E?q={%22a%22:`%3C`}"),
+        (b"GET /caf\xe9?caf\xe9 HTTP/1.1\r\nHost: a.io", "uri", "/caf%E9?caf%E9"),
+        (b"GET  /spaces  HTTP/1.1 \r\nHost: a.io", "uri", "/spaces"),
+        (b"GET / HTTP/1.1\r\na[0]: 1\r\nno-colon\r\nHost: a.io", "host", "a.io"),
+        (b"GET / HTTP/1.0", "host", "_"),
+    ] {
+        assert_eq!(raw_status(&site, head).await, 200, "{}", head.escape_ascii());
+        assert_eq!(pod.seen.lock().pop().unwrap()[key], expected);
+    }
+}
+
+#[tokio::test]
+async fn malformed_requests_bypass_no_guard_and_hide_no_framing() {
+    let (site, pod) = guarded().await;
+    pod.seen.lock().clear();
+    for (target, header, expected) in [
+        (" /admin?\"", "a[0]: 1", 403),
+        ("/</../admin", "a: 1", 403),
+        ("/</..%2fadmin", "a: 1", 400),
+        ("/ /admin", "a: 1", 400),
+        ("/admin\t", "a: 1", 400),
+        ("/", "Content-Length : 5", 400),
+        ("/", " Transfer-Encoding: chunked", 400),
+        ("/", "Transfer-Encoding\u{a0}: chunked", 400),
+        ("/", "Transfer-Encoding;: chunked", 400),
+        ("/", "a[0]: 1\rContent-Length: 5", 400),
+    ] {
+        let head = format!("POST {target} HTTP/1.1\r\nHost: a.io\r\n{header}");
+        assert_eq!(raw_status(&site, head.as_bytes()).await, expected, "{head:?}");
+    }
+    assert!(pod.seen.lock().is_empty());
+}
