@@ -31,6 +31,8 @@ pub(super) const SCHEDULING_GRACE_S: i64 = 15;
 pub(super) const CRASH_MEMORY_S: i64 = 120;
 /// Seconds past its deletion timestamp after which an object counts as stuck.
 pub(super) const DELETION_GRACE_S: i64 = 120;
+/// Seconds after which a claim without a backup is reported.
+pub(super) const BACKUP_GRACE_S: i64 = 3600;
 /// Seconds for which a failed Job is reported.
 pub(super) const JOB_MEMORY_S: i64 = 24 * 3600;
 /// Percent of a disk or volume at which it is reported, and at which that is critical.

@@ -174,8 +174,9 @@ impl Rights<'_> {
     async fn may_see(&mut self, problem: &Problem) -> bool {
         for kind in &problem.sources {
             // A RoleBinding grants nothing on cluster-scoped objects.
-            let is_class = [Kind::INGRESS_CLASS.any(), Kind::STORAGE_CLASS.any()].contains(kind);
-            if !self.may_list(kind, if is_class { "" } else { problem.namespace() }).await {
+            let is_global =
+                [Kind::VOLUME.any(), Kind::INGRESS_CLASS.any(), Kind::STORAGE_CLASS.any()].contains(kind);
+            if !self.may_list(kind, if is_global { "" } else { problem.namespace() }).await {
                 return false;
             }
         }

@@ -1,5 +1,6 @@
 //! The table of rules for misconfigured objects: Services, Ingresses, claims, autoscalers, API extensions and custom resources.
 
+mod backups;
 mod conditions;
 mod references;
 mod services;
@@ -36,6 +37,7 @@ pub(super) struct Rule {
 }
 
 const FALSE: &str = r#""status":"False""#;
+const BOUND: &str = r#""phase":"Bound""#;
 const PENDING: &str = r#""phase":"Pending""#;
 
 /// The rules of the built-in kinds. For each object, a caller sees the first finding that it is authorized for.
@@ -64,6 +66,10 @@ const CLAIM: &[Rule] = &[
         .reads(&[Kind::STORAGE_CLASS]),
     rule("Unbound", "is not bound", references::unbound).only(PENDING).event("ProvisioningFailed"),
     rule("VolumeLost", "has lost its volume", references::lost).only(r#""phase":"Lost""#),
+    rule("VolumeOperationFailed", "could not be backed up, moved or restored", backups::failed)
+        .only(BOUND)
+        .reads(&[Kind::VOLUME]),
+    rule("NoVolumeBackup", "has no backup", backups::missing).only(BOUND).reads(&[Kind::VOLUME]),
 ];
 const WEBHOOKS: &[Rule] = &[rule("WebhookUnreachable", "has an unreachable webhook", references::webhooks)
     .reads(&[Kind::SERVICE, Kind::ENDPOINT_SLICE])];

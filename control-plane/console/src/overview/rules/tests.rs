@@ -5,7 +5,10 @@ use std::sync::Arc;
 use serde_json::json;
 
 use super::*;
-use crate::overview::{limits::START_GRACE_S, object::text};
+use crate::overview::{
+    limits::{BACKUP_GRACE_S, START_GRACE_S},
+    object::text,
+};
 
 impl Objects for Vec<(Kind, Arc<Encoded>)> {
     fn list(&self, kind: Kind, _: &str) -> Vec<Arc<Encoded>> {
@@ -38,7 +41,15 @@ fn check(rules: &[Rule], name: &str, object: Value, grace_s: i64, cause: &str) {
     let app = |app: &str| json!({"metadata": {"labels": {"app": app}}});
     let service = json!({"spec": {"ports": [{"name": "http", "port": 80}]}});
     let slice = json!({"metadata": {"labels": {"kubernetes.io/service-name": "web"}}, "ports": [{"name": "http"}], "endpoints": [{}]});
+    let volume = |state: Value| {
+        json!({"metadata": {"annotations": {
+            "pv.kubernetes.io/provisioned-by": "kontiki.io/local", "volumes.kontiki.io/state": state.to_string()}}})
+    };
     let objects = vec![
+        (Kind::VOLUME, encoded("csi", json!({}))),
+        (Kind::VOLUME, encoded("unsaved", volume(json!({})))),
+        (Kind::VOLUME, encoded("saved", volume(json!({"lastBackup": {"time": 0}})))),
+        (Kind::VOLUME, encoded("failing", volume(json!({"failure": {"message": "bucket is full"}})))),
         (Kind::SERVICE, encoded("web", service.clone())),
         (Kind::SERVICE, encoded("empty", service)),
         (Kind::SERVICE, encoded("external", json!({"spec": {"type": "ExternalName"}}))),
@@ -131,4 +142,16 @@ fn false_conditions_are_reported_once_waiting_will_not_help() {
         check(rules, "o", json!({"status": status}), grace_s, cause);
     }
     check(GATEWAY_API, "o", json!({"spec": {"parentRefs": [{"name": "gone"}]}}), SOON, "parent gone");
+}
+
+#[test]
+fn local_claims_without_a_backup_are_reported_unless_they_opt_out() {
+    let claim = |volume: &str| json!({"spec": {"volumeName": volume}, "status": {"phase": "Bound"}});
+    check(CLAIM, "c", claim("unsaved"), BACKUP_GRACE_S, "kontiki volume backup n/c");
+    check(CLAIM, "c", claim("failing"), SOON, "bucket is full");
+    let mut opted_out = claim("unsaved");
+    opted_out["metadata"]["annotations"]["volumes.kontiki.io/backup-interval"] = "0".into();
+    for healthy in [claim("saved"), claim("csi"), opted_out] {
+        check(CLAIM, "c", healthy, BACKUP_GRACE_S, "");
+    }
 }

@@ -1,6 +1,6 @@
 // The fields of each kind that are worth a glance. A new kind is a row.
 import type { KubeObject } from "../api/kinds";
-import { bytes } from "../format";
+import { bytes, duration } from "../format";
 import { is, selectorOf } from "./references";
 
 type Facts = Record<string, unknown>;
@@ -14,6 +14,17 @@ const workload = (object: KubeObject): Facts => ({
   Strategy: (object.spec.strategy ?? object.spec.updateStrategy)?.type,
   Selector: selectorOf(object),
 });
+
+/** The age of a local volume's last backup. */
+function lastBackup(annotations: Record<string, string> = {}): string | undefined {
+  if (annotations["pv.kubernetes.io/provisioned-by"] !== "kontiki.io/local") return undefined;
+  try {
+    const backup = JSON.parse(annotations["volumes.kontiki.io/state"] ?? "{}").lastBackup;
+    return backup ? `${duration(Date.now() / 1000 - backup.time)} ago` : "none";
+  } catch {
+    return "unknown";
+  }
+}
 
 const FACTS: Record<string, (object: KubeObject) => Facts> = {
   Deployment: workload,
@@ -71,10 +82,11 @@ const FACTS: Record<string, (object: KubeObject) => Facts> = {
     Class: spec.storageClassName,
     Access: spec.accessModes,
   }),
-  PersistentVolume: ({ spec }) => ({
+  PersistentVolume: ({ metadata, spec }) => ({
     Size: spec.capacity?.storage,
     Class: spec.storageClassName,
     "Reclaim policy": spec.persistentVolumeReclaimPolicy,
+    "Last backup": lastBackup(metadata.annotations),
   }),
   Secret: ({ type }) => ({ Type: type }),
 };
