@@ -90,12 +90,7 @@ pub struct KeyFlag {
 
 impl Backup {
     pub fn run(self) -> anyhow::Result<()> {
-        let data_dir = || -> anyhow::Result<PathBuf> {
-            host::local::server_dirs(&self.server.find()?.0)?
-                .into_iter()
-                .next()
-                .context("the cluster has no server")
-        };
+        let data_dir = || server_dir(&self.server);
         // A machine without a server can read backups too, if it is told where they are.
         let options = |s3: &S3, is_needed: bool| -> anyhow::Result<Options> {
             let own = data_dir().and_then(|dir| Ok(backup::source(&dir)?.backups));
@@ -115,16 +110,17 @@ impl Backup {
             }
             Command::Verify { source, key, s3 } => {
                 let options = options(s3, source.is_none())?;
-                let key = match (key.given()?, data_dir().and_then(|dir| key_of(&dir))) {
-                    (Some(key), _) | (None, Ok(key)) => key,
-                    (None, Err(_)) => key.given_or_typed()?,
-                };
+                let key = key.given_or_own(&self.server)?;
                 verify(source.as_ref().unwrap_or(&options.location), &options, &key)?;
             }
             Command::Key => println!("{}", key_of(&data_dir()?)?),
         }
         Ok(())
     }
+}
+
+fn server_dir(server: &crate::location::Location) -> anyhow::Result<PathBuf> {
+    host::local::server_dirs(&server.find()?.0)?.into_iter().next().context("the cluster has no server")
 }
 
 fn verify(source: &str, options: &Options, key: &Key) -> anyhow::Result<()> {
@@ -182,6 +178,14 @@ impl S3 {
 }
 
 impl KeyFlag {
+    /// Like [`Self::given_or_typed`], but tries the key of this machine's server before prompting.
+    pub fn given_or_own(&self, server: &crate::location::Location) -> anyhow::Result<Key> {
+        match (self.given()?, server_dir(server).and_then(|dir| key_of(&dir))) {
+            (Some(key), _) | (None, Ok(key)) => Ok(key),
+            (None, Err(_)) => self.given_or_typed(),
+        }
+    }
+
     /// The key of the flag or the environment, or else a line of standard input.
     pub fn given_or_typed(&self) -> anyhow::Result<Key> {
         if let Some(key) = self.given()? {

@@ -9,7 +9,7 @@ use host::config;
 pub struct Location {
     /// Directory of a server, or of a cluster that `up` started [default: that of the installed server, or .kontiki]
     #[arg(long, value_name = "DIR", env = "KONTIKI_DATA_DIR", global = true)]
-    data_dir: Option<PathBuf>,
+    pub data_dir: Option<PathBuf>,
     /// Port of the API server on this machine [default: that of the cluster, or 6443]
     #[arg(long, global = true)]
     port: Option<u16>,

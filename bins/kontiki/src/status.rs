@@ -11,6 +11,7 @@ use store_ctl::Table;
 use crate::location::Location;
 
 const NO_SPACE: &str = "out of space (NOSPACE)";
+const VOLUMES_SHOWN_MAX: usize = 20;
 
 #[derive(Clone, Copy, ValueEnum)]
 enum Output {
@@ -117,6 +118,18 @@ fn summary(status: &status::Status) {
     }
     if let Some(backup) = &status.backup {
         println!("Last backup:  {}", describe(backup));
+    }
+    for volume in status.volumes.iter().take(VOLUMES_SHOWN_MAX) {
+        let failure = volume.failure.as_ref().map(|why| format!("; the last operation failed: {why}"));
+        let (name, age) = (volume.label(), volume.backup_age());
+        println!(
+            "Volume:       {name} on {}, last backup: {age}{}",
+            volume.node,
+            failure.unwrap_or_default()
+        );
+    }
+    if status.volumes.len() > VOLUMES_SHOWN_MAX {
+        println!("Volumes:      `kontiki volume list` shows all {}", status.volumes.len());
     }
     if let Some((phase, message)) = &status.upgrade {
         println!("Upgrade:      {phase:?}{}{message}", if message.is_empty() { "" } else { ": " });

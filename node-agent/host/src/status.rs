@@ -20,6 +20,7 @@ use operations::{
     join::server::{Listed, Servers},
     pki::Pki,
     upgrade::{Phase, Upgrade},
+    volumes,
 };
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::{net::TcpStream, time::timeout};
@@ -57,6 +58,8 @@ pub struct Status {
     pub nodes: Option<Vec<Node>>,
     /// The backups of this machine's server.
     pub backup: Option<backup::Status>,
+    /// The local volumes and their backups. Only on a server.
+    pub volumes: Vec<volumes::Summary>,
     /// The phase of the current or last upgrade, and what it waits for. Only on a server.
     pub upgrade: Option<(Phase, String)>,
     /// What could not be found out, and why.
@@ -224,6 +227,11 @@ async fn survey(access: Result<Access, ProbeError>, server_dir: Option<&Path>) -
         match in_time(&api, read).await {
             Ok(found) => status.upgrade = found.map(|found| (found.status.phase, found.status.message)),
             Err(why) => status.errors.push(format!("cannot read the upgrade: {why}")),
+        }
+        let read = async { Ok(volumes::list(&access.client.objects(&api).await?).await?) };
+        match in_time(&api, read).await {
+            Ok(volumes) => status.volumes = volumes,
+            Err(why) => status.errors.push(format!("cannot list the volumes: {why}")),
         }
     }
     status

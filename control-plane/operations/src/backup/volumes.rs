@@ -1,6 +1,6 @@
 //! Keeps a restored cluster from erasing volumes.
 //!
-//! A volume that was about to be erased in the restored data may have been put back into use since, and no backup has its content.
+//! A volume that was about to be erased in the restored data may have been put back into use since, and it may have no backup.
 //! So, before a restored server serves its first request, such volumes get the reclaim policy `Retain`, and Nodes lose their orders to
 //! erase. The nodes' trash does not replace this: CSI volumes have none, and it cannot know that a policy was changed after the backup.
 

@@ -16,6 +16,7 @@
 //!
 //! The repository of a deleted volume is never removed.
 
+pub mod admin;
 mod controller;
 mod endpoint;
 mod error;
@@ -25,6 +26,7 @@ mod repositories;
 mod snapshots;
 mod steps;
 mod storage;
+mod summary;
 mod tasks;
 #[cfg(test)]
 mod tests;
@@ -34,6 +36,7 @@ use std::{path::Path, sync::Arc, time::Duration};
 pub use controller::Controller;
 pub use error::Error;
 pub use repositories::Repositories;
+pub use summary::{Summary, list};
 
 use crate::backup;
 

@@ -21,7 +21,7 @@ pub(super) fn missing(subject: &Subject) -> Result<Verdict, Skip> {
         Finding::new(
             format!(
                 "Pods cannot start because the data of local volumes is missing on the node {name}: {volumes}. Mount their disk, \
-                 or copy the data back into agent/volumes"
+                 or run `kontiki volume restore {volumes}` on a server"
             ),
             format!("kubectl annotate pv {volumes} {CREATED_ON}-   # only if the data is lost: starts with empty volumes"),
         )
@@ -42,11 +42,14 @@ pub(super) fn trash(subject: &Subject) -> Result<Verdict, Skip> {
     let findings = entries.iter().filter(|entry| entry.state == State::Held).map(|entry| {
         let name = &entry.name;
         Finding::new(
-            format!("The volume {name} is held in the trash: its deletion does not match its last use, as after a restore"),
+            format!("The volume {name} is held in the trash: a backup replaced it, or its deletion does not match its last use"),
             format!("kontiki volume recover {name}   # or, to erase it: kontiki volume purge {name}"),
         )
     });
-    Ok(Verdict::new(format!("deleted volumes: {}; see `kontiki volume list`", entries.len()), findings))
+    Ok(Verdict::new(
+        format!("deleted volumes: {}; see `kontiki volume list --local`", entries.len()),
+        findings,
+    ))
 }
 
 /// Nodes run restic for backups and moves, and servers to prune repositories.

@@ -231,7 +231,7 @@ impl Directory {
             Some(_) => paths.write_waited(Duration::ZERO)?,
             None => warn!(
                 volume = name,
-                "the deletion does not match the volume's last use, so it stays in the trash; see `kontiki volume list`"
+                "the deletion does not match the volume's last use, so it stays in the trash; see `kontiki volume list --local`"
             ),
         }
         Ok(true)

@@ -1,5 +1,6 @@
 //! The controller against a fake API. Each test acts as the nodes.
 
+mod admin;
 mod repository;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
