@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use node_agent::{Agent, Neighbor, Prober};
+use node_agent::{Agent, Neighbor, Prober, backup::Engine};
 use node_sim::{Disk, Machine, Watches};
 use operations::identity::Guard;
 use parking_lot::Mutex;
@@ -24,6 +24,8 @@ pub struct Node {
     pub machine: Machine,
     /// Whether an agent runs.
     pub is_up: bool,
+    /// Enables volume backups at the next start. The machine needs a disk.
+    pub volume_engine: Option<Arc<dyn Engine>>,
     servers: usize,
     data_dir: Option<PathBuf>,
     news: Arc<Mutex<News>>,
@@ -64,21 +66,23 @@ impl Node {
             let line = || format!("{}/{} {} {:?}", pod.namespace, pod.name, pod.uid, event.kind);
             ambient::measured(|| ours.lock().events.push(line()));
         });
-        Self { host, name: name(index), machine, is_up: false, servers, data_dir, news }
+        Self { host, name: name(index), machine, is_up: false, volume_engine: None, servers, data_dir, news }
     }
 
     /// Starts the agent.
     pub fn start(&mut self, world: &mut World) {
         self.is_up = true;
         let (machine, servers, news) = (self.machine.clone(), self.servers, self.news.clone());
-        let data_dir = self.data_dir.clone();
+        let (data_dir, engine) = (self.data_dir.clone(), self.volume_engine.clone());
         world.spawn(self.host, || {
             Box::pin(async move {
                 let mut objects = server::client(0..servers);
                 if let Some(data_dir) = data_dir {
                     objects = Arc::new(Guard::new(objects, &data_dir, machine.name()));
                 }
-                let prepare = Box::new(|agent: Agent| agent.with_prober(Arc::new(Ping)));
+                let prepare = Box::new(move |agent: Agent| {
+                    engine.into_iter().fold(agent.with_prober(Arc::new(Ping)), Agent::with_volume_engine)
+                });
                 let ended =
                     machine.run_agent_with(objects, Watches::Own, CancellationToken::new(), prepare).await;
                 news.lock().ended = Some(format!("{ended:?}"));

@@ -11,7 +11,16 @@ use simulation_tests::Report;
 
 use crate::limits::BATCH_SEEDS;
 use crate::recovery::{self, Recovery};
+use crate::volumes::Volumes;
 use crate::{log, run};
+
+/// Selects the cluster and the operations of a run.
+#[derive(Clone)]
+pub enum Suite {
+    Workloads,
+    Recovery(recovery::Options),
+    Volumes,
+}
 
 /// A cluster from which the seeds of a batch start.
 pub trait Booted {
@@ -21,12 +30,12 @@ pub trait Booted {
 }
 
 /// What a worker does.
-pub fn work(seeds: Range<u64>, recovery: Option<&recovery::Options>) -> anyhow::Result<()> {
+pub fn work(seeds: Range<u64>, suite: &Suite) -> anyhow::Result<()> {
     let (batch, last) = (seeds.start / BATCH_SEEDS, seeds.end.saturating_sub(1) / BATCH_SEEDS);
     ensure!(batch == last, "the seeds {seeds:?} are not of one batch");
-    let recovery = recovery.cloned();
+    let suite = suite.clone();
     engine::isolate(batch, move |directory| {
-        let mut booted = boot(batch, recovery, directory, false)
+        let mut booted = boot(batch, suite, directory, false)
             .and_then(|booted| Ok((Checkpoint::new(booted.cluster(), directory)?, booted)));
         for seed in seeds {
             let report = match &mut booted {
@@ -44,11 +53,11 @@ pub fn work(seeds: Range<u64>, recovery: Option<&recovery::Options>) -> anyhow::
 }
 
 /// Runs one seed in this process, and prints what happens.
-pub fn aloud(seed: u64, recovery: Option<&recovery::Options>, history: bool) -> anyhow::Result<Report> {
+pub fn aloud(seed: u64, suite: &Suite, history: bool) -> anyhow::Result<Report> {
     engine::log::start();
-    let recovery = recovery.cloned();
+    let suite = suite.clone();
     engine::isolate(seed / BATCH_SEEDS, move |directory| {
-        let booted = boot(seed / BATCH_SEEDS, recovery, directory, true)?;
+        let booted = boot(seed / BATCH_SEEDS, suite, directory, true)?;
         Tree::read(directory)?.write(directory)?;
         let report = run::run(booted, seed);
         if history {
@@ -59,18 +68,14 @@ pub fn aloud(seed: u64, recovery: Option<&recovery::Options>, history: bool) -> 
 }
 
 /// The cluster is leaked, because taking it apart would only cost time.
-fn boot(
-    batch: u64,
-    recovery: Option<recovery::Options>,
-    directory: &Path,
-    loud: bool,
-) -> Result<&'static mut dyn Booted, Failure> {
-    let booted: Box<dyn Booted> = match recovery {
-        Some(options) => {
+fn boot(batch: u64, suite: Suite, directory: &Path, loud: bool) -> Result<&'static mut dyn Booted, Failure> {
+    let booted: Box<dyn Booted> = match suite {
+        Suite::Recovery(options) => {
             let booted = Recovery::boot(batch, directory, loud, options);
             Box::new(booted.map_err(|why| Failure::new("boot", format!("{why:#}")))?)
         }
-        None => Box::new(run::boot(batch, directory, loud)?),
+        Suite::Volumes => Box::new(Volumes::boot(batch, directory, loud)?),
+        Suite::Workloads => Box::new(run::boot(batch, directory, loud)?),
     };
     Ok(Box::leak(booted))
 }

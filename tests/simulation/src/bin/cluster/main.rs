@@ -9,7 +9,7 @@
 //!  host clients:   the workloads, and the invariants on API objects (tests/harness/src/workloads)
 //! ```
 //!
-//! With `--recovery`, a smaller cluster runs the operations of [`recovery`] instead.
+//! With `--recovery`, a smaller cluster runs the operations of [`recovery`] instead, and with `--volumes` those of [`volumes`].
 //!
 //! Replaced are disks, the storage engine, connections, TLS (the address of a host says who it is), clocks and randomness.
 //! `docs/testing.md` says what is checked.
@@ -22,6 +22,7 @@ mod plan;
 mod recovery;
 mod run;
 mod scenarios;
+mod volumes;
 
 use api::known_bugs::switch;
 use clap::Parser;
@@ -43,23 +44,32 @@ struct Flags {
     recovery: bool,
     #[command(flatten)]
     recovery_options: recovery::Options,
+    /// Interrupt backups, moves and restores of a local volume, and check that exactly one valid copy is in use.
+    #[arg(long, conflicts_with = "recovery")]
+    volumes: bool,
 }
 
 fn main() -> anyhow::Result<()> {
-    let Flags { common, history, recovery, recovery_options } = Flags::parse();
-    let recovery = recovery.then_some(&recovery_options);
+    let Flags { common, history, recovery, recovery_options, volumes } = Flags::parse();
+    let (flags, bugs, suite): (_, &[_], _) = if recovery {
+        (recovery_options.flags(), &RECOVERY_BUGS[..], batch::Suite::Recovery(recovery_options))
+    } else if volumes {
+        (vec!["--volumes".to_owned()], Default::default(), batch::Suite::Volumes)
+    } else {
+        (Vec::new(), &CLUSTER_BUGS[..], batch::Suite::Workloads)
+    };
     let simulation = Simulation {
         command: "cargo xtask simulate cluster",
-        flags: &recovery.map(recovery::Options::flags).unwrap_or_default(),
-        bugs: if recovery.is_some() { &RECOVERY_BUGS[..] } else { &CLUSTER_BUGS[..] },
+        flags: &flags,
+        bugs,
         batch_seeds: limits::BATCH_SEEDS,
         work: &|seeds, bug| {
             switch(bug);
-            batch::work(seeds, recovery)
+            batch::work(seeds, &suite)
         },
     };
     simulation.run(common, |seed, bug| {
         switch(bug);
-        batch::aloud(seed, recovery, history)
+        batch::aloud(seed, &suite, history)
     })
 }

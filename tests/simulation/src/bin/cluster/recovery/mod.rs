@@ -24,10 +24,11 @@ use rand::Rng;
 use rand::seq::IteratorRandom;
 
 use self::limits::{
-    BOOT_WRITES, ERASURE_MS, IDLE_MS, NODES, PAUSE_MS, QUIET_MS, SERVERS, SETTLE_MS, TRASH_S, WINDOW_S,
+    BOOT_WRITES, ERASURE_MS, NODES, PAUSE_MS, QUIET_MS, SERVERS, SETTLE_MS, TRASH_S, WINDOW_S,
 };
 use self::objects::{Contents, Objects, SETS};
 use self::plan::Operation;
+pub use self::{limits::IDLE_MS, servers::CONTROLLERS};
 use crate::batch::Booted;
 
 /// Which operations run.

@@ -26,7 +26,7 @@ use crate::scenarios::expect;
 
 pub const KUBE_SYSTEM: &str = "/api/v1/namespaces/kube-system";
 /// The controllers that StatefulSets with local volumes need.
-const CONTROLLERS: [&str; 11] = [
+pub const CONTROLLERS: [&str; 11] = [
     "garbagecollector",
     "local-volume",
     "namespace",
