@@ -1,4 +1,4 @@
-# Sourced by life.sh, recovery.sh and emulated.sh: a group of machines that ends with the script, the book's commands, and waiting.
+# Sourced by the tests in this directory: a group of machines that ends with the script, the book's commands, and waiting.
 # The script may redefine `on MACHINE COMMAND`, which runs a line of shell there as root, and `machines`, which lists those that run.
 # It may define `describe`, which prints more about a failure.
 set -Eeuo pipefail
@@ -91,6 +91,25 @@ release() {
 	chmod 755 "$MACHINES/shared/kontiki-$1"
 	sign "/shared/kontiki-$1"
 	echo "/shared/kontiki-$1"
+}
+
+s3_endpoint=http://192.168.50.1:8333
+
+give_s3_credentials() {
+	on "$1" 'install -D -m 600 /shared/s3-credentials /etc/kontiki/s3-credentials'
+}
+
+# MACHINE: starts an S3 server on the LAN, and creates a bucket from that machine.
+start_s3() {
+	# In memory, because it stops taking writes when its disk is nearly full.
+	"$machine" lan mount --mkdir -t tmpfs tmpfs "$MACHINES/s3-data"
+	printf 'aws_access_key_id = kontiki\naws_secret_access_key = secret\n' >"$MACHINES/shared/s3-credentials"
+	echo '{"identities": [{"name": "k", "credentials": [{"accessKey": "kontiki", "secretKey": "secret"}], "actions": ["Admin"]}]}' \
+		>"$MACHINES/s3.json"
+	PATH=$KONTIKI_PEERS:$PATH "$machine" lan setsid --fork weed server -dir="$MACHINES/s3-data" -ip=127.0.0.1 -ip.bind=0.0.0.0 \
+		-master.volumeSizeLimitMB=64 -volume.max=512 -master.telemetry=false -s3 -s3.port=8333 -s3.config="$MACHINES/s3.json" \
+		</dev/null >"$MACHINES/s3.log" 2>&1
+	await "S3 has a bucket" on "$1" "curl -sSf --aws-sigv4 aws:amz:us-east-1:s3 -u kontiki:secret -X PUT $s3_endpoint/backups"
 }
 
 # SECONDS: starts the group.

@@ -13,7 +13,6 @@ chapters=${CHAPTERS-upgrade crashing_upgrade rollback rotation address_change re
 servers=(s1 s2 s3)
 # The destroyed machine that ran a client. Its pod stays in the API for a minute after its Node, as upstream.
 lost=none
-s3_endpoint=http://192.168.50.1:8333
 
 # kubectl on the first server, or on $server, with the kubeconfig that `install` gave to the user.
 k() { "$machine" run "${server:-${servers[0]}}" setpriv --reuid operator env HOME=/home/operator kubectl --request-timeout 20s "$@"; }
@@ -23,22 +22,6 @@ new_machine() {
 	"$machine" start "$1" "$2"
 	on "$1" "ln -s /host$KONTIKI ~operator/kontiki; ln -s /host$KONTIKI /usr/bin/kontiki"
 	footprint "$1" >"$MACHINES/$1/footprint"
-}
-
-give_s3_credentials() {
-	on "$1" 'install -D -m 600 /shared/s3-credentials /etc/kontiki/s3-credentials'
-}
-
-start_s3() {
-	# In memory, because it stops taking writes when its disk is nearly full.
-	"$machine" lan mount --mkdir -t tmpfs tmpfs "$MACHINES/s3-data"
-	printf 'aws_access_key_id = kontiki\naws_secret_access_key = secret\n' >"$MACHINES/shared/s3-credentials"
-	echo '{"identities": [{"name": "k", "credentials": [{"accessKey": "kontiki", "secretKey": "secret"}], "actions": ["Admin"]}]}' \
-		>"$MACHINES/s3.json"
-	PATH=$KONTIKI_PEERS:$PATH "$machine" lan setsid --fork weed server -dir="$MACHINES/s3-data" -ip=127.0.0.1 -ip.bind=0.0.0.0 \
-		-master.volumeSizeLimitMB=64 -volume.max=64 -master.telemetry=false -s3 -s3.port=8333 -s3.config="$MACHINES/s3.json" \
-		</dev/null >"$MACHINES/s3.log" 2>&1
-	await "S3 has a bucket" on s1 "curl -sSf --aws-sigv4 aws:amz:us-east-1:s3 -u kontiki:secret -X PUT $s3_endpoint/backups"
 }
 
 # ---- What must hold after every chapter
@@ -218,7 +201,7 @@ chapter_address_change() {
 
 chapter_restore() {
 	local name flags="--backup-s3-endpoint % --backup-s3-credentials-file %" values=("$s3_endpoint" /etc/kontiki/s3-credentials)
-	start_s3
+	start_s3 s1
 	give_s3_credentials s1
 	book s1 "sudo kontiki install --backup-location % $flags" s3://backups/kontiki "${values[@]}"
 	book s1 'sudo kontiki backup key > %' /shared/backup.key

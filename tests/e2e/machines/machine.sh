@@ -15,7 +15,8 @@
 #
 # A machine sees the host's files read-only in /host, and $MACHINES/shared in /shared. It has the kubectl of $KONTIKI_PEERS, and a user `operator`
 # who may use sudo. A registry on the LAN has the image `tools:1`, with busybox, redis-server, redis-cli, socat and jq.
-# With MACHINES_PACKAGES=PACKAGE,... `up` takes the root that has these too.
+# With MACHINES_PACKAGES=PACKAGE,... `up` takes the root that has these too. If PostgreSQL is among them, the image also has it.
+# A disk holds MACHINES_DISK_MB megabytes (4096).
 # `start` waits up to MACHINES_BOOT_S seconds (60) for the machine's services.
 # The kernel is the host's: the clock, modules and sysctls outside net.* cannot be changed.
 set -euo pipefail
@@ -80,6 +81,13 @@ write_registry() {
 	cp /usr/bin/redis-check-rdb bin/redis-server
 	ldd "${programs[@]}" bin/redis-server | grep -o '/lib[^ ]*' | sort -u | xargs cp --parents --target-directory=.
 	busybox --list | while read -r program; do [ -e "bin/$program" ] || ln -s busybox "bin/$program"; done
+	if [ -d /usr/lib/postgresql ]; then
+		ln -s /dev/null /etc/systemd/system/postgresql.service
+		rm -r /var/lib/postgresql/* /etc/postgresql
+		cp -a --parents /usr/{lib,share}/postgresql /usr/share/zoneinfo /etc/{passwd,group} .
+		ldd /usr/lib/postgresql/*/bin/* | grep -oP '\s\K/lib\S*' | sort -u | xargs cp --parents --target-directory=.
+		ln -s /usr/lib/postgresql/*/bin/* bin
+	fi
 	chmod 1777 tmp
 	blob() {
 		cat >/tmp/blob
@@ -180,6 +188,7 @@ cmd_network() {
 			chain forward { type filter hook forward priority filter; iifname wan ct state new drop; }
 		}
 	END
+	root=$(<"$group/root")
 	"$root/usr/bin/busybox" httpd -p 5000 -h "$root/srv/registry"
 	record_pid "$group/pid"
 	while ((SECONDS < $1)) && [ -d "/proc/$2" ]; do sleep 1; done
@@ -210,7 +219,7 @@ cmd_start() {
 
 # NAME: a file system of its own, or a node would evict its pods when the host's disk fills up.
 cmd_disk() {
-	mountpoint -q "$group/$1/files" || mount --mkdir -t tmpfs -o size=4G,mode=755 tmpfs "$group/$1/files"
+	mountpoint -q "$group/$1/files" || mount --mkdir -t tmpfs -o "size=${MACHINES_DISK_MB:-4096}M,mode=755" tmpfs "$group/$1/files"
 }
 
 # NAME: connects a machine, runs it, and cleans up after it.

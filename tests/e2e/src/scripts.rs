@@ -29,6 +29,14 @@ fn the_disaster_recovery_page_recovers_from_every_symptom() -> anyhow::Result<()
 }
 
 #[test]
+fn postgresql_survives_a_move_and_the_loss_of_one_and_of_all_machines() -> anyhow::Result<()> {
+    if missing(&[Root, Kubectl, Program("mmdebstrap"), Program("weed")]) {
+        return Ok(());
+    }
+    run(&mut Command::new(source("machines/volumes.sh")))
+}
+
+#[test]
 fn pods_run_as_on_a_kubelet_with_containerd_and_runc() -> anyhow::Result<()> {
     if missing(&[Root, Program("cc"), Program("kubelet"), Peer("containerd"), Peer("usr/sbin/runc")]) {
         return Ok(());
