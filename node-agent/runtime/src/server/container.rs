@@ -150,7 +150,8 @@ impl Runtime {
             Accounts::read(&self.images.layer_paths(image)).resolve(&security, &image.defaults.user)?;
         let cgroup = format!("{}/{id}", sandbox.record.lock().cgroup);
         let mut namespaces = security.namespace_options.clone().unwrap_or_default();
-        if security.namespace_options.is_none() {
+        // CRI defaults to the pod's PID namespace, which only a sandbox that shares it has.
+        if security.namespace_options.is_none() && sandbox.pause_pid().is_err() {
             namespaces.pid = NamespaceMode::Container as i32;
         }
         let surroundings = sandbox.surroundings(self, &namespaces, cgroup.clone())?;

@@ -112,7 +112,8 @@ impl Sandbox {
         })
     }
 
-    fn pause_pid(&self) -> Result<i32> {
+    /// The process that holds the pod's shared PID namespace.
+    pub fn pause_pid(&self) -> Result<i32> {
         let pid = self.description.lock().as_ref().and_then(|description| description.pause_pid);
         pid.ok_or_else(|| Error::Invalid("the pod does not share its process namespace".into()))
     }
@@ -120,9 +121,7 @@ impl Sandbox {
 
 fn namespace_options(config: &PodSandboxConfig) -> NamespaceOption {
     let security = config.linux.as_ref().and_then(|linux| linux.security_context.as_ref());
-    security
-        .and_then(|security| security.namespace_options.clone())
-        .unwrap_or(NamespaceOption { pid: NamespaceMode::Container as i32, ..NamespaceOption::default() })
+    security.and_then(|security| security.namespace_options.clone()).unwrap_or_default()
 }
 
 /// The ids that a pod's own users have on the host; none if it has the host's users.

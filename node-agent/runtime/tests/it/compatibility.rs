@@ -138,3 +138,16 @@ fn a_container_cannot_open_the_console_of_the_host() {
         node.remove_pod(&pod).await;
     });
 }
+
+#[test]
+fn containers_share_the_pod_pid_namespace_by_default() {
+    on_a_node("piddef", async |node| {
+        let mut sandbox = node.pod("default");
+        sandbox.linux.as_mut().unwrap().security_context = None;
+        let pod = node.run_pod(&sandbox).await;
+        let id = node.run_container(&pod, shell("main", "exec sleep 1000")).await;
+        node.stop_container(&id, 20).await;
+        assert_eq!(node.status(&id).await.exit_code, 143, "PID 1 would have ignored SIGTERM");
+        node.remove_pod(&pod).await;
+    });
+}
