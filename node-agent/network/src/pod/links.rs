@@ -110,6 +110,12 @@ async fn route(
     Ok(())
 }
 
+/// Allows routing packets from `127.0.0.1` to a pod. Does nothing for the pods of a CNI plugin, which have other interfaces.
+pub fn route_localhost(id: &str) -> Result<()> {
+    let name = format!("ipv4/conf/{}/route_localnet", host_end(id));
+    if Path::new("/proc/sys/net").join(&name).exists() { set(&name, "1") } else { Ok(()) }
+}
+
 /// Gives an interface an address that can be used at once: we know that nobody else has it.
 pub async fn add_address(handle: &Handle, index: u32, address: IpNet) -> Result<()> {
     let mut request = handle.address().add(index, address.addr(), address.prefix_len()).replace();

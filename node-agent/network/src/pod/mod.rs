@@ -322,6 +322,9 @@ impl PodNetwork {
         let _changing = self.prepared.lock().await;
         self.table.change(&nft::port_rules(&self.options, id, addresses, mappings)).await?;
         self.adopt_ports(id, addresses, mappings);
+        if addresses.iter().any(IpAddr::is_ipv4) {
+            links::route_localhost(id)?;
+        }
         // Clients that never pause would go on sending to the pod that had the port before.
         let udp: Vec<PortMapping> = mappings.iter().filter(|port| port.protocol == "udp").cloned().collect();
         for pod in addresses.iter().copied().filter(|_| !udp.is_empty()) {

@@ -156,6 +156,14 @@ fn chain(id: &str) -> String {
 pub fn port_rules(options: &Options, id: &str, addresses: &[IpAddr], mappings: &[PortMapping]) -> String {
     let chain = chain(id);
     let mut nft = begin(options);
+    if addresses.iter().any(IpAddr::is_ipv4) {
+        // Shared by all pods. With `route_localnet`, a pod could otherwise reach the node's loopback listeners.
+        let group = options.interface_group();
+        nft.reset_chain("localhost-guard", "filter hook prerouting priority raw");
+        nft.rule(&format!("localhost-guard iifgroup {group} ip daddr 127.0.0.0/8 drop"));
+        nft.reset_chain("localhost-source", "nat hook postrouting priority srcnat");
+        nft.rule(&format!("localhost-source oifgroup {group} ip saddr 127.0.0.0/8 masquerade"));
+    }
     for (suffix, hook) in [("in", "prerouting"), ("out", "output")] {
         nft.reset_chain(&format!("{chain}-{suffix}"), &format!("nat hook {hook} priority -100"));
         for mapping in mappings {

@@ -195,6 +195,8 @@ fn pods_reach_each_other_and_the_node() {
         let through_host_port = ["wget", "-qO-", "http://10.77.0.1:18080/version"];
         assert!(run("busybox", &through_host_port), "the host port leads to the pod");
         assert_eq!(node.exec(&client, &through_host_port).await, ("1\n".into(), 0), "also for other pods");
+        let through_localhost = ["20", "busybox", "wget", "-qO-", "http://127.0.0.1:18080/version"];
+        assert!(run("timeout", &through_localhost), "also on localhost, without a service proxy");
         // Its script ends at once when asked.
         node.stop_container(&server, 20).await;
         assert_eq!(node.status(&server).await.exit_code, 0, "it was not killed after the grace period");
