@@ -45,6 +45,9 @@ intended:
   - 'status\S*\.message: .* => (unable to start container process|Pod was rejected): .*'
   - 'log stderr: .* => F (exec:|entering) .*'
   - 'status\S*\.(exitCode: 1 => 128|reason: Error => StartError)'
+- reason: A failed mount is worded differently.
+  shapes: mount-(on-file|at-proc(-sys)?)|file-at-tmp|root-(hostname-loop|hosts-directory|proc-link|sys-file)
+  lines: ['status\S*\.message: .* => unable to start container process: .*']
 - reason: The status names an image as the pod does. containerd reports one of its tags, or its ID.
   shapes: format-(.*digest|untagged)
   lines: ['status\S*\.image: (sha256:\w+|\S+:latest) => localhost:5000/format-\S+']
@@ -65,12 +68,6 @@ known bug:
   lines: ['file /(tmp|home/app): .* => drwxr-xr-x 0:0']
 - reason: The node does not check the node selector and affinity of a pod that bypasses the scheduler.
   shapes: (selector|affinity)-mismatch
-  lines: ['outcome: Failed => Running']
-- reason: A failed mount is retried as CreateContainerError, so a pod with restartPolicy Never stays Pending instead of failing.
-  shapes: mount-on-file|file-at-tmp|root-(hostname-loop|hosts-directory|proc-link|sys-file)
-  lines: ['outcome: Failed => CreateContainerError']
-- reason: Volumes at and below /proc are not refused.
-  shapes: mount-at-proc(-sys)?
   lines: ['outcome: Failed => Running']
 - reason: A mount path with `..` after a missing directory fails.
   shapes: mount-dot-dot

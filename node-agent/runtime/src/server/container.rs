@@ -248,6 +248,11 @@ impl Runtime {
     pub async fn start_container(&self, id: &str) -> Result<()> {
         let container = self.container(id)?;
         let sandbox = self.sandbox(&container.sandbox)?;
+        let start_error = container.state.borrow().as_ref().and_then(|state| state.start_error.clone());
+        if let Some(why) = start_error {
+            self.announce(&container.id, &sandbox.id, ContainerEventType::ContainerStoppedEvent);
+            return Err(Error::Shim(why));
+        }
         self.cgroups.update(&container.record.cgroup, &spec::resources::optional(&container.limits()))?;
         let document: serde_json::Value = files::read_json(&container.directory.join("config.json"))?;
         self.cgroups.deny_console(&container.record.cgroup, &document["linux"]["resources"]["devices"])?;

@@ -193,7 +193,7 @@ impl Shim {
         if self.containers.borrow().contains_key(&wish.id) {
             return Err(Error::State(format!("container {} exists", wish.id)));
         }
-        let (bundle, cgroup) = (wish.bundle.clone(), wish.cgroup.clone());
+        let (id, bundle, cgroup) = (wish.id.clone(), wish.bundle.clone(), wish.cgroup.clone());
         let log_offset = fs::metadata(&self.config.log).map_or(0, |log| log.len());
         let made = self
             .create_mounted(wish)
@@ -208,7 +208,10 @@ impl Shim {
                 );
             }
         }
-        made
+        match made {
+            Err(Error::Shim(why)) => mount_error::record_start_error(id, &bundle, &why),
+            made => made,
+        }
     }
 
     fn create_mounted(self: &Rc<Self>, wish: Create) -> Result<()> {
@@ -224,6 +227,7 @@ impl Shim {
         let plan = self.plan(&wish)?;
         let (filter, Plan { first, mut document, answer, has_successor }) = (plan.filter(), plan);
         let answer = Stream::new(answer)?;
+        procfs::check_mounts(&wish.overlay.target, &document)?;
         let guard = RootGuard::add(&wish.overlay.target, &mut document)?;
         let bundle = wish.bundle.join("library");
         files::create_private_dir(&bundle)?;

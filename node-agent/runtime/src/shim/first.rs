@@ -42,7 +42,7 @@ use crate::seccomp::{Filter, Profile};
 use crate::sys::namespaces::Users;
 
 /// What a container ends with whose program does not exist, as with other runtimes.
-const NOT_STARTED: i32 = 128;
+pub const NOT_STARTED: i32 = 128;
 
 /// The first program: what the library calls when everything else is done.
 #[derive(Clone)]

@@ -6,8 +6,11 @@ use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
 use std::path::Path;
 
-use crate::error::Error;
+use super::first::NOT_STARTED;
+use super::protocol::{Phase, State};
+use crate::error::{Error, Result};
 use crate::limits::MOUNT_ERROR_LOG_BYTES_MAX;
+use crate::sys::{files, now_ns};
 
 /// Adds to `error` what libcontainer wrote to `log` after byte `offset`, if that describes a failed mount.
 pub fn explain(error: Error, log: &Path, offset: u64) -> Error {
@@ -17,6 +20,21 @@ pub fn explain(error: Error, log: &Path, offset: u64) -> Error {
         file.take(MOUNT_ERROR_LOG_BYTES_MAX).read_to_end(&mut bytes)
     });
     read.ok().and_then(|_| describe(&String::from_utf8_lossy(&bytes))).map_or(error, Error::Shim)
+}
+
+/// Records a container that libcontainer could not set up as exited.
+///
+/// containerd runs into these errors only when it starts a container, so the pod's restart policy applies to them.
+pub fn record_start_error(id: String, bundle: &Path, why: &str) -> Result<()> {
+    let now = now_ns();
+    let state = State {
+        started_ns: now,
+        finished_ns: now,
+        exit_code: NOT_STARTED,
+        start_error: Some(format!("unable to start container process: {why}")),
+        ..State::new(id, Phase::Exited, 0)
+    };
+    files::write_json(&bundle.join("state.json"), &state)
 }
 
 fn describe(log: &str) -> Option<String> {

@@ -12,8 +12,45 @@ use rustix::io::Errno;
 use rustix::mount::{MoveMountFlags, OpenTreeFlags};
 use rustix::thread::LinkNameSpaceType;
 
+use super::anonymous_volumes::resolve;
 use crate::error::{Error, Result};
 use crate::sys;
+
+/// The files in `/proc` that runc lets a volume replace, mostly for LXCFS.
+const REPLACEABLE: [&str; 11] = [
+    "cpuinfo",
+    "diskstats",
+    "loadavg",
+    "meminfo",
+    "net/dev",
+    "slabinfo",
+    "stat",
+    "swaps",
+    "sys/crypto/fips_enabled",
+    "sys/kernel/ns_last_pid",
+    "uptime",
+];
+
+/// Refuses the volumes at and below `/proc` that runc refuses. Follows links in the image, but not in other volumes.
+pub fn check_mounts(root: &Path, document: &serde_json::Value) -> Result<()> {
+    for mount in document["mounts"].as_array().into_iter().flatten().filter(|mount| mount["type"] == "bind") {
+        let destination = mount["destination"].as_str().unwrap_or_default();
+        let Ok(target) = resolve(root, destination) else { continue };
+        let Ok(inside) = target.strip_prefix("proc") else { continue };
+        let is_allowed = if inside.as_os_str().is_empty() {
+            let source = rustix::fs::statfs(mount["source"].as_str().unwrap_or_default());
+            source.is_ok_and(|source| source.f_type == rustix::fs::PROC_SUPER_MAGIC)
+        } else {
+            REPLACEABLE.iter().any(|file| inside == Path::new(file))
+        };
+        if !is_allowed {
+            return Err(Error::Shim(format!(
+                "failed to mount {destination}: volumes are not allowed in /proc"
+            )));
+        }
+    }
+    Ok(())
+}
 
 /// Shows at `target` the `/proc` of a container, by any of its processes. `command` becomes a shim.
 pub fn show(command: &[String], pid: &str, target: &Path) -> Result<()> {

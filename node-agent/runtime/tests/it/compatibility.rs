@@ -42,9 +42,13 @@ fn a_failed_mount_names_its_path_and_cause() {
         let pod = node.run_pod(&node.pod("cause")).await;
         let outer = Mount { readonly: true, ..host_mount("/outer", &node.path("outer")) };
         let mounts = vec![outer, host_mount("/outer/inner", &node.path("inner"))];
-        let error =
-            node.try_create(&pod, ContainerConfig { mounts, ..shell("main", "true") }).await.unwrap_err();
-        assert!(error.message().contains("/outer/inner: Read-only file system"), "{error}");
+        let error = node.fail_to_start(&pod, ContainerConfig { mounts, ..shell("main", "true") }).await;
+        assert!(error.contains("/outer/inner: Read-only file system"), "{error}");
+        for (name, path) in [("at", "/proc"), ("below", "/proc/sys")] {
+            let mounts = vec![host_mount(path, &node.path("inner"))];
+            let error = node.fail_to_start(&pod, ContainerConfig { mounts, ..shell(name, "true") }).await;
+            assert!(error.contains("not allowed in /proc"), "{error}");
+        }
         node.remove_pod(&pod).await;
     });
 }

@@ -323,7 +323,7 @@ fn a_volume_that_lands_on_the_root_writes_nothing_to_the_host() {
         let pod = node.run_pod(&node.pod("cover")).await;
         let mounts = vec![host_mount("/a/b/c/d", &outer), host_mount("/a/b/c/d/root", &inner)];
         let covered = ContainerConfig { mounts, ..shell("covered", "true") };
-        assert!(node.try_create(&pod, covered).await.is_err());
+        node.fail_to_start(&pod, covered).await;
         assert_eq!(std::fs::read_dir(&victim).unwrap().count(), 0);
 
         let id = node.run_container(&pod, shell("plain", "sleep 1000")).await;
