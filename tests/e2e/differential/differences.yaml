@@ -81,10 +81,6 @@ known bug:
 - reason: A rejected pod has conditions and a host IP.
   shapes: apparmor-default|sysctl-unsafe|os-windows|resources-(too-much-.*|huge-pages)
   lines: ['status\.(conditions|hostIP)\S*: \(absent\) => .*']
-- reason: Containers start with glibc's internal signals 32 and 33 ignored.
-  lines: ['process SigIgn: 00000000000(\w+) => 00000001800\1']
-- reason: A privileged container has world-writable directories in /dev.
-  lines: ['file /dev/net: drwxr-xr-x 0:0 => drwxrwxrwx 0:0']
 - reason: The flags or the propagation of some of the runtime's own mounts differ.
   shapes: .*privileged.*|ephemeral|host-(everything|read-only|not-recursive|slave|shared|dev-null)
   lines: ['mount /(|proc\S*|sys/fs/cgroup/\S+): (\w+ r[ow]),.* => \2,.*']

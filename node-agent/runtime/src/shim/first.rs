@@ -26,6 +26,7 @@ use libcontainer::oci_spec::runtime::Spec;
 use libcontainer::workload::{Executor, ExecutorError, ExecutorValidationError};
 use nix::libc;
 use nix::sys::signal::{SigHandler, Signal, signal};
+use rustix::fs::{Mode, OFlags, ResolveFlags};
 use rustix::thread::LinkNameSpaceType;
 use serde_json::{Value, json};
 
@@ -164,6 +165,22 @@ fn for_library(mut document: Value, procfs: Option<&Path>) -> Value {
     document
 }
 
+/// Sets mode 755 on the parent directories of devices, which libcontainer creates world-writable. Skips those in volumes.
+fn restrict_device_directories(spec: &Spec) -> Result<()> {
+    let dev = File::open("/dev").map_err(Error::file("opening", "/dev"))?;
+    let flags = OFlags::DIRECTORY | OFlags::CLOEXEC;
+    let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV;
+    let devices = spec.linux().iter().flat_map(|linux| linux.devices().iter().flatten());
+    let paths = devices.filter_map(|device| device.path().strip_prefix("/dev").ok());
+    for parent in paths.flat_map(|path| path.ancestors().skip(1)) {
+        if let Ok(directory) = rustix::fs::openat2(&dev, parent, flags, Mode::empty(), resolve) {
+            rustix::fs::fchmod(directory, Mode::from_raw_mode(0o755))
+                .map_err(Error::system("restricting a directory in /dev"))?;
+        }
+    }
+    Ok(())
+}
+
 impl Executor for First {
     fn exec(&self, _: &Spec) -> std::result::Result<(), ExecutorError> {
         let labelled = self.transition.as_deref().map_or(Ok(()), Transition::request);
@@ -184,8 +201,10 @@ impl Executor for First {
     }
 
     /// The library calls this inside the new root, before it says that the container is created. So nobody sees the mounts unfinished.
-    fn validate(&self, _: &Spec) -> std::result::Result<(), ExecutorValidationError> {
-        let mounted = self.propagation.apply().and_then(|()| self.overmounts.apply());
+    fn validate(&self, spec: &Spec) -> std::result::Result<(), ExecutorValidationError> {
+        let mounted = restrict_device_directories(spec)
+            .and_then(|()| self.propagation.apply())
+            .and_then(|()| self.overmounts.apply());
         mounted.map_err(|error| ExecutorValidationError::ArgValidationError(error.chain()))?;
         // A volume may hide the directory that the shim created in the image.
         make_directory(Path::new("/"), &self.process.cwd.to_string_lossy());

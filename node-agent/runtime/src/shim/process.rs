@@ -95,6 +95,7 @@ impl Process {
         // the container with the same user could look at it otherwise.
         nix::sys::prctl::set_dumpable(false).map_err(Error::system("hiding the process"))?;
         new_session_keyring()?;
+        reset_internal_signals()?;
         let (uid, gid) = (Uid::from_raw(user.uid), Gid::from_raw(user.gid));
         let (stdin, stdout, stderr) = (std::io::stdin(), std::io::stdout(), std::io::stderr());
         for stream in [stdin.as_fd(), stdout.as_fd(), stderr.as_fd()] {
@@ -183,6 +184,19 @@ impl Process {
             _ => format!("exec: {program:?}: {error}"),
         })
     }
+}
+
+/// Restores the default action of signals 32 and 33, which glibc's `posix_spawn` leaves ignored.
+#[expect(unsafe_code, reason = "glibc's sigaction refuses its internal signals")]
+fn reset_internal_signals() -> Result<()> {
+    let (action, old) = ([0_u64; 4], std::ptr::null_mut::<u64>());
+    for number in [32_usize, 33] {
+        // SAFETY: `action` is as large as the kernel's `sigaction`, in which zeros mean SIG_DFL. No other thread needs these signals.
+        let result =
+            unsafe { libc::syscall(libc::SYS_rt_sigaction, number, action.as_ptr(), old, size_of::<u64>()) };
+        Errno::result(result).map_err(Error::system("resetting signal actions"))?;
+    }
+    Ok(())
 }
 
 /// Enters a working directory that pods and images may choose. It may be a link in `/proc` to a directory of another process, and the rights that are

@@ -155,3 +155,22 @@ fn containers_share_the_pod_pid_namespace_by_default() {
         node.remove_pod(&pod).await;
     });
 }
+
+#[test]
+fn a_container_has_default_signals_and_restricted_device_directories() {
+    on_a_node("clean", async |node| {
+        let pod = node.run_pod(&node.pod("clean")).await;
+        let devices = vec![Device {
+            container_path: "/dev/a/b".into(),
+            host_path: "/dev/null".into(),
+            permissions: "rw".into(),
+        }];
+        let id = node.run_container(&pod, ContainerConfig { devices, ..shell("main", "sleep 1000") }).await;
+        assert_eq!(node.exec(&id, &["stat", "-c", "%a", "/dev/a"]).await, ("755\n".into(), 0));
+        for path in ["/proc/1/status", "/proc/self/status"] {
+            let (status, _) = node.exec(&id, &["cat", path]).await;
+            assert!(status.contains("SigIgn:\t000000000"), "{status}");
+        }
+        node.remove_pod(&pod).await;
+    });
+}
