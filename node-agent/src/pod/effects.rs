@@ -8,7 +8,9 @@ use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use super::{cgroup, error::TearDownError, qos_cgroups, sandbox as sandbox_config, start, worker::Outcome};
+use super::{
+    cgroup, error::TearDownError, hosts, qos_cgroups, sandbox as sandbox_config, start, worker::Outcome,
+};
 use crate::{
     cri::{self, v1},
     dra, env, log_archive,
@@ -113,6 +115,13 @@ pub(super) async fn sandbox(shared: Arc<Shared>, pod: Arc<Pod>, attempt: u32) ->
 
 async fn make_sandbox(shared: &Shared, pod: &Pod, attempt: u32) -> cri::Result<()> {
     let failed = |e: io::Error| cri::Error::new(cri::Kind::Failed, e.to_string());
+    if let Some(name) = hosts::oversized_fqdn(pod, &shared.options.cluster_domain) {
+        let why = format!(
+            "FQDN {name} is too long (64 characters is the max, {} characters requested)",
+            name.len()
+        );
+        return Err(cri::Error::new(cri::Kind::Failed, why));
+    }
     let handler = handler(shared, pod).await?;
     let users = shared.host.user_namespace(&shared.options, pod).map_err(failed)?;
     if users.is_some() && !supports_users(&shared.runtime.handlers().await?, &handler) {

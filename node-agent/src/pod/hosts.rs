@@ -25,10 +25,13 @@ pub fn hostname(pod: &Pod, cluster_domain: &str) -> (String, Option<String>) {
 /// What the kernel calls the pod.
 pub fn kernel_hostname(pod: &Pod, cluster_domain: &str) -> String {
     let (host, full) = hostname(pod, cluster_domain);
-    match full.filter(|_| spec::of(pod).set_hostname_as_fqdn.unwrap_or(false)) {
-        Some(full) if full.len() <= HOSTNAME_BYTES_MAX + 1 => full,
-        _ => host,
-    }
+    full.filter(|_| spec::of(pod).set_hostname_as_fqdn.unwrap_or(false)).unwrap_or(host)
+}
+
+/// Returns the FQDN that a pod wants as its hostname, if it is too long for the kernel.
+pub fn oversized_fqdn(pod: &Pod, cluster_domain: &str) -> Option<String> {
+    let is_wanted = spec::of(pod).set_hostname_as_fqdn == Some(true) && !spec::host_network(pod);
+    hostname(pod, cluster_domain).1.filter(|full| is_wanted && full.len() > HOSTNAME_BYTES_MAX + 1)
 }
 
 /// The text of the file. Pods with the node's network get the node's file (`host`) and their aliases.

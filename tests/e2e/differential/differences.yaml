@@ -72,9 +72,6 @@ known bug:
 - reason: A mount path with `..` after a missing directory fails.
   shapes: mount-dot-dot
   lines: ['outcome: Running => CreateContainerError']
-- reason: With setHostnameAsFQDN, a name that is too long silently becomes the short hostname.
-  shapes: hostname-fqdn-too-long.*
-  lines: ['outcome: FailedCreatePodSandBox => Running']
 - reason: Downward API volumes are on disk, lack the annotations kubernetes.io/config.*, and escape control characters as Rust does.
   shapes: downward.*
   lines: ['mount /v: tmpfs ro,relatime size=\w+ => tmpfs ro,relatime size=8388608k', '\w+ \S+/a: .*kubernetes.io/config.seen.* => .*']

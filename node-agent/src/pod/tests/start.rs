@@ -139,3 +139,17 @@ async fn the_cgroups_around_a_container_are_set_before_it_runs() {
     let limits = node.runtime.config("web").unwrap().linux.unwrap().resources.unwrap();
     assert_eq!(limits.unified["memory.oom.group"], "1");
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_fqdn_that_is_too_long_for_a_hostname_prevents_the_sandbox() {
+    for (length, sandboxes) in [(1, 1), (60, 0)] {
+        let node = Node::start().await;
+        let containers = json!([{"name": "web", "image": "web:1"}]);
+        node.create(
+            json!({"containers": containers, "subdomain": "s".repeat(length), "setHostnameAsFQDN": true}),
+        )
+        .await;
+        tokio::time::sleep(std::time::Duration::from_secs(30)).await;
+        assert_eq!(node.count("run_sandbox"), sandboxes);
+    }
+}
