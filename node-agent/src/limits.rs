@@ -111,6 +111,9 @@ pub const PROBES_AT_ONCE_MAX: usize = 64;
 /// Wait for the first state of a ConfigMap or Secret that a pod refers to.
 pub const REFERENCE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// How long admission waits for the current labels of the Node. After that, the pod is admitted.
+pub const ADMISSION_READ_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Files of a volume are refreshed at most this often after their source changed.
 pub const TOKEN_REFRESH_MIN: Duration = Duration::from_secs(10);
 /// A token is replaced when this share of its life is over (in percent), as upstream.

@@ -91,6 +91,16 @@ pub fn judge(pod: &Pod, node: Node<'_>) -> Result<(), Rejection> {
     Ok(())
 }
 
+/// Whether a node satisfies the node selector and the required node affinity of a pod.
+pub fn matches_node(pod: &Pod, name: &str, labels: &client::labels::Labels) -> bool {
+    let spec = spec::of(pod);
+    let affinity = spec.affinity.as_ref().and_then(|affinity| affinity.node_affinity.as_ref());
+    let required =
+        affinity.and_then(|affinity| affinity.required_during_scheduling_ignored_during_execution.as_ref());
+    spec.node_selector.iter().flatten().all(|(key, value)| labels.get(key) == Some(value))
+        && required.is_none_or(|selector| client::nodes::selects(selector, name, labels))
+}
+
 /// Whether there is no room for a pod. Where only memory is short, those that asked for theirs have it.
 fn is_crowded(pod: &Pod, pressure: &BTreeSet<Pressure>) -> bool {
     if pressure.is_empty() || spec::is_critical(pod) {

@@ -84,6 +84,13 @@ pub fn generate(context: Context<'_>, plan: &Plan, node: &Node, last: &PodStatus
     };
     addresses(context, node, phase, last, &mut status);
     status.conditions = Some(conditions::of(context, plan, &status, last));
+    if is_refused {
+        (status.host_ip, status.host_ips, status.pod_ip, status.pod_ips) = (None, None, None, None);
+        status
+            .conditions
+            .get_or_insert_default()
+            .retain(|condition| condition.type_ == conditions::DISRUPTED);
+    }
     status
 }
 

@@ -66,18 +66,12 @@ known bug:
 - reason: A directory that a layer uses without listing it becomes root's with mode 755, instead of keeping its owner and mode from lower layers.
   shapes: root-inherited-parents
   lines: ['file /(tmp|home/app): .* => drwxr-xr-x 0:0']
-- reason: The node does not check the node selector and affinity of a pod that bypasses the scheduler.
-  shapes: (selector|affinity)-mismatch
-  lines: ['outcome: Failed => Running']
 - reason: A mount path with `..` after a missing directory fails.
   shapes: mount-dot-dot
   lines: ['outcome: Running => CreateContainerError']
 - reason: Downward API volumes are on disk, lack the annotations kubernetes.io/config.*, and escape control characters as Rust does.
   shapes: downward.*
   lines: ['mount /v: tmpfs ro,relatime size=\w+ => tmpfs ro,relatime size=8388608k', '\w+ \S+/a: .*kubernetes.io/config.seen.* => .*']
-- reason: A rejected pod has conditions and a host IP.
-  shapes: apparmor-default|sysctl-unsafe|os-windows|resources-(too-much-.*|huge-pages)
-  lines: ['status\.(conditions|hostIP)\S*: \(absent\) => .*']
 - reason: The flags or the propagation of some of the runtime's own mounts differ.
   shapes: .*privileged.*|ephemeral|host-(everything|read-only|not-recursive|slave|shared|dev-null)
   lines: ['mount /(|proc\S*|sys/fs/cgroup/\S+): (\w+ r[ow]),.* => \2,.*']

@@ -1,6 +1,6 @@
 //! Starts that fail, and starts that take long.
 
-use k8s_openapi::api::core::v1::{Event, Pod};
+use k8s_openapi::api::core::v1::{Event, Node as NodeObject, Pod};
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -151,5 +151,29 @@ async fn an_fqdn_that_is_too_long_for_a_hostname_prevents_the_sandbox() {
         .await;
         tokio::time::sleep(std::time::Duration::from_secs(30)).await;
         assert_eq!(node.count("run_sandbox"), sandboxes);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_selector_rejects_only_new_pods() {
+    for (zone, expected) in [("a", "Running"), ("b", "Failed")] {
+        let mut node = Node::start().await;
+        let labeled = |zone: &str| json!({"metadata": {"name": "n1", "labels": {"zone": zone}}});
+        node.client.create::<NodeObject>(&serde_json::from_value(labeled(zone)).unwrap()).await.unwrap();
+        node.create(
+            json!({"nodeSelector": {"zone": "a"}, "containers": [{"name": "web", "image": "web:1"}]}),
+        )
+        .await;
+        let status = node.wait_for_pod(expected, |pod| phase(pod) == expected).await.status.unwrap();
+        if expected == "Failed" {
+            assert_eq!(status.reason.as_deref(), Some("NodeAffinity"));
+            assert_eq!((status.host_ip, status.conditions), (None, None));
+            continue;
+        }
+        node.stop_agent().await;
+        node.client.merge::<NodeObject>("", "n1", &labeled("b")).await.unwrap();
+        node.start_agent();
+        tokio::time::sleep(std::time::Duration::from_secs(60)).await;
+        assert_eq!(node.runtime.running().len(), 1);
     }
 }

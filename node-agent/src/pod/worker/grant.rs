@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Node, Pod};
 use tracing::warn;
 
 use super::Worker;
 use crate::{
-    host_paths,
+    host_paths, limits,
     pod::{
         admission,
         allocation::{Grant, POD_LEVEL, Record},
@@ -53,6 +53,25 @@ impl Worker {
                 self.shared.release(&self.uid);
                 self.reject(&rejection.reason, &rejection.message);
             }
+        }
+    }
+
+    /// Rejects a new pod that does not select this node.
+    ///
+    /// The cache may lag behind the scheduler's, so only a fresh read can reject a pod. If that read fails, the pod runs.
+    pub(super) async fn check_node_affinity(&mut self) {
+        let (shared, pod) = (Arc::clone(&self.shared), Arc::clone(&self.pod));
+        let name = shared.options.node_name.as_str();
+        let fits = |node: &Node| admission::matches_node(&pod, name, spec::labels(&node.metadata));
+        let cached: Arc<Node> = shared.own_node.find("", name).unwrap_or_default();
+        if spec::is_static(&pod) || fits(&cached) {
+            return;
+        }
+        let fresh =
+            tokio::time::timeout(limits::ADMISSION_READ_TIMEOUT, shared.client.get::<Node>("", name)).await;
+        if matches!(&fresh, Ok(Ok(node)) if !fits(node)) {
+            let why = "Predicate NodeAffinity failed: node(s) didn't match Pod's node affinity/selector";
+            self.reject("NodeAffinity", why);
         }
     }
 

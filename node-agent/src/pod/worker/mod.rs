@@ -176,6 +176,9 @@ impl Worker {
                 tokio::time::sleep(limits::OBSERVE_RETRY).await;
                 continue;
             };
+            if self.is_pending() && self.last.start_time.is_none() && observed.sandboxes.is_empty() {
+                Box::pin(self.check_node_affinity()).await;
+            }
             self.look_for_missing_images().await;
             let now = self.shared.clock.now();
             if after(now, limits::CLOCK_STEP_IGNORED) < std::mem::replace(&mut self.clock_read_at, now) {
