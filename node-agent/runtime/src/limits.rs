@@ -163,3 +163,6 @@ pub const CGROUP_CREATE_ATTEMPTS_MAX: usize = 5;
 
 /// Bytes of the shim's log that are searched for the cause of a failed mount: a few lines with long paths.
 pub const MOUNT_ERROR_LOG_BYTES_MAX: u64 = 64 << 10;
+
+/// Unlisted directories of one layer that inherit their attributes from lower layers. Beyond that, the deepest belong to root.
+pub const LAYER_IMPLICIT_DIRECTORIES_MAX: usize = 1024;

@@ -63,12 +63,9 @@ older reference:
   lines: ["env A: 'a' => a"]
 
 known bug:
-- reason: A directory that a layer uses without listing it becomes root's with mode 755, instead of keeping its owner and mode from lower layers.
-  shapes: root-inherited-parents
-  lines: ['file /(tmp|home/app): .* => drwxr-xr-x 0:0']
 - reason: A mount path with `..` after a missing directory fails.
   shapes: mount-dot-dot
-  lines: ['outcome: Running => CreateContainerError']
+  lines: ['outcome: Running => Failed']
 - reason: Downward API volumes are on disk, lack the annotations kubernetes.io/config.*, and escape control characters as Rust does.
   shapes: downward.*
   lines: ['mount /v: tmpfs ro,relatime size=\w+ => tmpfs ro,relatime size=8388608k', '\w+ \S+/a: .*kubernetes.io/config.seen.* => .*']

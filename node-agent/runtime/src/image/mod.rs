@@ -6,6 +6,7 @@
 //! | [`config`] | the documents of an image: manifest, index, configuration |
 //! | [`store`] | the directory: documents by digest, unpacked layers by chain, names |
 //! | [`unpack`] | a layer archive becomes an overlay directory, whiteouts and all |
+//! | [`implicit`] | the owner and mode of directories that a layer does not list |
 //! | [`archive`] | importing OCI archives and `docker save` files |
 //! | [`pull`] | fetching an image: which layers are missing, and who downloads them |
 //! | [`registries`] | `registries.yaml`: mirrors, credentials and certificates |
@@ -16,6 +17,7 @@
 pub mod archive;
 pub mod build;
 pub mod config;
+pub mod implicit;
 pub mod progress;
 pub mod pull;
 pub mod registries;

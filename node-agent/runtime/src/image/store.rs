@@ -27,6 +27,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::config::{Defaults, ImageConfig, Manifest};
+use super::implicit::ImplicitDirectories;
 use super::reference::{Reference, is_digest};
 use super::unpack;
 use crate::error::{Error, Result};
@@ -68,6 +69,8 @@ struct LayerRecord {
     /// Where it came from, as long as it only ever came with credentials. Empty for a layer that anybody can have.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     origins: Vec<Origin>,
+    #[serde(default)]
+    implicit: ImplicitDirectories,
 }
 
 /// A blob that a registry sent to somebody with credentials.
@@ -211,6 +214,7 @@ impl Store {
                 None => self.add_layer(one, layer(position)?, None)?,
             };
         }
+        self.inherit_directories(&lease.layers)?;
         self.flush_behind();
         let _adding = self.layers.lock();
         self.save_document(manifest_bytes)?;
@@ -294,9 +298,22 @@ impl Store {
             bytes: unpacked.bytes,
             unflushed_in: Some(boot_id()),
             origins: origin.into_iter().collect(),
+            implicit: unpacked.implicit,
         };
         files::write_json(&record_path, &record)?;
         Ok(record.bytes)
+    }
+
+    fn inherit_directories(&self, layers: &[Layer]) -> Result<()> {
+        let mut lower = Vec::new();
+        for layer in layers {
+            let directory = self.layers_dir().join(directory_name(&layer.chain_id));
+            if let Some(record) = self.layer_record(layer)? {
+                record.implicit.inherit(&directory, &lower)?;
+            }
+            lower.push(directory);
+        }
+        Ok(())
     }
 
     fn layer_record(&self, layer: &Layer) -> Result<Option<LayerRecord>> {

@@ -8,7 +8,7 @@
 //! What is done to the disk takes a `Name`, which is one component of a path and nothing else: a whiteout `.wh...` would otherwise
 //! hide `..`. How much a layer may take is bounded by `Budget`.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io::{self, BufReader, Read, Write};
@@ -20,6 +20,7 @@ use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, ResolveFlags, Timespec, T
 use sha2::{Digest, Sha256};
 use tar::{Archive, Entry, EntryType};
 
+use super::implicit::ImplicitDirectories;
 use crate::error::{Error, Result};
 use crate::limits;
 use crate::sys::files::fd_path;
@@ -34,6 +35,8 @@ pub struct Unpacked {
     pub diff_id: String,
     /// Bytes of the uncompressed archive.
     pub bytes: u64,
+    /// The directories that the archive uses without listing them.
+    pub implicit: ImplicitDirectories,
 }
 
 /// Unpacks an archive (plain, gzip or zstd) into an empty directory.
@@ -45,7 +48,7 @@ pub fn unpack(archive: impl Read, directory: &Path) -> Result<Unpacked> {
     let mut reader = Hashing { inner, hash: Sha256::new(), bytes: 0, budget: &budget };
     let root = rustix::fs::open(directory, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())
         .map_err(|error| failed(error.into()))?;
-    let layer = Layer { root, budget: &budget };
+    let layer = Layer { root, budget: &budget, implicit: RefCell::default() };
     let mut archive = Archive::new(&mut reader);
     let mut directories = Vec::new();
     for entry in archive.entries().map_err(failed)? {
@@ -58,7 +61,11 @@ pub fn unpack(archive: impl Read, directory: &Path) -> Result<Unpacked> {
     }
     // What follows the closing blocks still belongs to the hashed bytes.
     io::copy(&mut reader, &mut io::sink()).map_err(failed)?;
-    Ok(Unpacked { diff_id: format!("sha256:{:x}", reader.hash.finalize()), bytes: reader.bytes })
+    Ok(Unpacked {
+        diff_id: format!("sha256:{:x}", reader.hash.finalize()),
+        bytes: reader.bytes,
+        implicit: layer.implicit.take(),
+    })
 }
 
 fn named(entry: &Entry<'_, impl Read>, error: io::Error) -> io::Error {
@@ -186,6 +193,7 @@ impl<R: Read> Read for Hashing<'_, R> {
 
 struct Layer<'a> {
     root: OwnedFd,
+    implicit: RefCell<ImplicitDirectories>,
     budget: &'a Budget,
 }
 
@@ -216,6 +224,7 @@ impl Layer<'_> {
         }
         self.create(&parent, &name, entry)?;
         if entry.header().entry_type() == EntryType::Directory {
+            self.implicit.borrow_mut().remove(&path);
             directories.push((path, seconds));
         } else if entry.header().entry_type() != EntryType::Link {
             touch(&parent, &name, seconds)?;
@@ -281,7 +290,8 @@ impl Layer<'_> {
         for part in path.components() {
             walked.push(part);
             match rustix::fs::mkdirat(&current, part.as_os_str(), Mode::from_raw_mode(0o755)) {
-                Ok(()) | Err(rustix::io::Errno::EXIST) => {}
+                Ok(()) => self.implicit.borrow_mut().insert(&walked),
+                Err(rustix::io::Errno::EXIST) => {}
                 Err(error) => return Err(error.into()),
             }
             current = self.open_beneath(&walked)?;

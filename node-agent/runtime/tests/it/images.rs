@@ -354,3 +354,25 @@ fn an_imported_multi_platform_image_is_found_by_both_digests() {
         assert_eq!(store.find(name).unwrap().digests, BTreeSet::from([by_index.clone()]));
     }
 }
+
+#[test]
+fn unlisted_directories_inherit_their_owner_and_mode() {
+    if !is_root() {
+        return;
+    }
+    use tar::EntryType::{Directory, Regular, Symlink};
+    let [lower, middle, upper] = [(); 3].map(|()| tempfile::tempdir().unwrap());
+    let base = tar_of(&[("tmp/", Directory, ""), ("link", Symlink, "tmp"), ("listed/a", Regular, "")]);
+    unpack::unpack(&base[..], lower.path()).unwrap();
+    let top = tar_of(&[
+        ("tmp/a", Regular, ""),
+        ("link/a", Regular, ""),
+        ("listed/b", Regular, ""),
+        ("listed/", Directory, ""),
+    ]);
+    let implicit = unpack::unpack(&top[..], upper.path()).unwrap().implicit;
+    implicit.inherit(upper.path(), &[lower.path().into(), middle.path().into()]).unwrap();
+    let at = |path: &str| upper.path().join(path).metadata().unwrap();
+    assert_eq!(["tmp", "link", "listed"].map(|path| at(path).uid()), [1000, 0, 1000]);
+    assert_eq!(at("tmp").mode() & 0o7777, 0o644);
+}

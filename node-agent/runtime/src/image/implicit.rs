@@ -1,0 +1,71 @@
+//! Directories that a layer uses without listing them.
+//!
+//! overlayfs shows the attributes of the topmost directory, so a layer with only `tmp/file` would make `/tmp` writable only by root.
+//! Layers are unpacked concurrently, so these directories inherit their owner and mode once the image is complete.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::{MetadataExt, fchown};
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{Mode, OFlags, ResolveFlags};
+use serde::{Deserialize, Serialize};
+
+use crate::error::{Error, Result};
+use crate::limits::LAYER_IMPLICIT_DIRECTORIES_MAX;
+
+/// The unlisted directories of one layer, ordered by depth.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ImplicitDirectories(BTreeSet<(usize, String)>);
+
+impl ImplicitDirectories {
+    pub(super) fn insert(&mut self, path: &Path) {
+        self.0.extend(key(path));
+        if self.0.len() > LAYER_IMPLICIT_DIRECTORIES_MAX {
+            self.0.pop_last();
+        }
+    }
+
+    pub(super) fn remove(&mut self, path: &Path) {
+        if let Some(key) = key(path) {
+            self.0.remove(&key);
+        }
+    }
+
+    /// Copies their owner and mode from the nearest of the `lower` layers, which are listed lowest first. Idempotent.
+    pub fn inherit(&self, layer: &Path, lower: &[PathBuf]) -> Result<()> {
+        for (_, path) in &self.0 {
+            let mut candidates = lower.iter().rev().map(|root| open(root, path));
+            // A file, link or whiteout hides the layers below it.
+            let nearest = candidates
+                .find(|found| !matches!(found, Err(error) if error.kind() == io::ErrorKind::NotFound));
+            if let (Some(Ok(from)), Ok(to)) = (nearest, open(layer, path)) {
+                copy_attributes(&from, &to)
+                    .map_err(Error::file("setting the owner and mode of", layer.join(path)))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn key(path: &Path) -> Option<(usize, String)> {
+    Some((path.components().count(), path.to_str()?.to_owned()))
+}
+
+fn open(root: &Path, path: &str) -> io::Result<File> {
+    let flags = OFlags::DIRECTORY | OFlags::CLOEXEC;
+    let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
+    Ok(File::from(rustix::fs::openat2(File::open(root)?, path, flags, Mode::empty(), resolve)?))
+}
+
+fn copy_attributes(from: &File, to: &File) -> io::Result<()> {
+    let (wanted, found) = (from.metadata()?, to.metadata()?);
+    if (wanted.uid(), wanted.gid(), wanted.mode()) == (found.uid(), found.gid(), found.mode()) {
+        return Ok(());
+    }
+    fchown(to, Some(wanted.uid()), Some(wanted.gid()))?;
+    to.set_permissions(wanted.permissions())?;
+    // The layer may already be recorded as flushed.
+    to.sync_all()
+}
