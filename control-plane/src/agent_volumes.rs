@@ -18,7 +18,7 @@ use crate::agent::Options;
 
 pub(crate) fn engine(options: &Options, informers: &Informers) -> Arc<dyn Engine> {
     let servers = Endpoints { options: options.clone(), slices: informers.get() };
-    Arc::new(Restic::new("restic".into(), options.data_dir.join("restic"), Arc::new(servers)))
+    Arc::new(Restic::new("restic".into(), options.data_dir.join("agent/restic"), Arc::new(servers)))
 }
 
 struct Endpoints {

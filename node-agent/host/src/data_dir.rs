@@ -31,6 +31,8 @@ const SUPPLIED: [&str; 2] = ["manifests", "seccomp"];
 const VOLUMES: &str = "agent/volumes";
 const TRASH: &str = ".trash";
 const RECORDS: &str = ".records";
+/// Provisioned volumes, and the copies that an interrupted backup or restore leaves.
+const VOLUME_NAMES: [&str; 4] = ["pvc-*", ".clone-pvc-*", ".staged-pvc-*", ".staging-pvc-*"];
 /// The files that an agent creates in `pki`.
 const AGENT_KEYS: [&str; 6] =
     ["ca.crt", "client.crt", "client.spare", "server.crt", "server.key", "client.key"];
@@ -173,7 +175,8 @@ pub(crate) fn volumes(agent_dir: &Path) -> Result<Vec<PathBuf>, FileError> {
     }
     found.retain(|path| {
         let name = path.file_name().unwrap_or_default();
-        name.to_string_lossy().starts_with("pvc-") || dir.join(RECORDS).join(name).exists()
+        VOLUME_NAMES.iter().any(|pattern| matches(&name.to_string_lossy(), pattern))
+            || dir.join(RECORDS).join(name).exists()
     });
     found.sort();
     Ok(found)
@@ -437,6 +440,7 @@ mod tests {
             volumes(root.path()).unwrap(),
             [".trash/pvc-2", "named", "pvc-1"].map(|name| disk.join(name))
         );
+        create(&disk, &[".clone-pvc-1/rows", ".staged-pvc-3-7/rows", ".staging-pvc-4-7/rows"]);
         clear(&config(root.path()), Role::Agent).unwrap();
         assert_eq!(removable_entries(&disk).unwrap(), [disk.join("photos")]);
     }
