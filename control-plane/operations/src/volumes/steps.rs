@@ -257,7 +257,9 @@ impl Shared {
         }
         if has_moved {
             self.retire(view, view.holder(), catalog.epoch, true).await?;
-            patch = switch(catalog.epoch, &catalog.node, &catalog.path);
+            // The catalog is not authenticated, so it must not be able to mount an arbitrary host directory.
+            let directory = catalog.path.rsplit_once('/').unwrap_or_default().0;
+            patch = switch(catalog.epoch, &catalog.node, &format!("{directory}/{}", view.name()));
         }
         state.last_backup = catalog.backups.last().cloned();
         (state.switched, state.is_unconfirmed, state.failure) = (view.now, state.last_backup.is_some(), None);

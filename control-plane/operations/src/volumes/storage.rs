@@ -82,6 +82,9 @@ impl Storage {
             Place::Object(store, path) => {
                 let found = if_found(store.get_opts(&path, GetOptions::new().with_range(range)).await)?;
                 let Some(object) = found else { return Ok(None) };
+                if object.range.end.saturating_sub(object.range.start) > FILE_BYTES_MAX as u64 {
+                    return Err(Error::TooLarge);
+                }
                 Ok(Some(object.bytes().await?))
             }
         }
