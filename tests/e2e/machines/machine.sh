@@ -25,7 +25,7 @@ self=$(realpath "$0")
 cache=${MACHINES_CACHE:-/var/cache/kontiki-machines}
 packages=systemd-sysv,dbus,sudo,procps,kmod,nftables,iproute2,restic,iputils-ping,curl,ca-certificates,openssl,jq,busybox-static,socat,redis-tools
 # Count this up with each change of what `bootstrap` makes.
-root=$(realpath -m "$cache/root-1")
+root=$(realpath -m "$cache/root-2")
 lan=192.168.50 private=192.168.60
 
 fail() {
