@@ -48,6 +48,11 @@ impl Key {
         hex(self.derive(&format!("volume/{volume}")).as_ref())
     }
 
+    /// Authenticates a volume's catalog. Nodes cannot compute this from the repository's password.
+    pub(crate) fn catalog_mac(&self, volume: &str, json: &str) -> String {
+        hex(self.derive(&format!("catalog/{volume}/{json}")).as_ref())
+    }
+
     fn derive(&self, purpose: &str) -> hmac::Tag {
         let key = hmac::Key::new(hmac::HMAC_SHA256, self.0.to_string().expose_secret().as_bytes());
         hmac::sign(&key, purpose.as_bytes())

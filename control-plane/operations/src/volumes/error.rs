@@ -19,6 +19,8 @@ pub enum Error {
     TooLarge,
     #[error("kontiki.json in the volume's repository is invalid")]
     InvalidCatalog(#[from] serde_json::Error),
+    #[error("kontiki.json in the volume's repository was modified, or written with another backup key")]
+    ForgedCatalog,
     #[error(
         "this server finds no kontiki.json in the volume's repository; all servers must share one --backup-location"
     )]

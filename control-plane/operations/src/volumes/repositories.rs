@@ -3,7 +3,9 @@
 use std::{io, process::Stdio, time::Duration};
 
 use async_trait::async_trait;
+use aws_lc_rs::constant_time::verify_slices_are_equal;
 use client::{clock, volume_backups::Catalog};
+use serde_json::Value;
 use tokio::io::AsyncReadExt as _;
 
 use super::{Error, storage::Storage};
@@ -37,14 +39,23 @@ pub trait Repositories: Send + Sync {
 impl Repositories for Storage {
     async fn catalog(&self, volume: &str) -> Result<Option<Catalog>, Error> {
         if let Some(json) = self.read(&format!("{volume}/{CATALOG}"), None).await? {
-            return Ok(Some(serde_json::from_slice(&json)?));
+            // The MAC also covers fields that this version does not know (invariant C10).
+            let file: Value = serde_json::from_slice(&json)?;
+            let catalog = file["catalog"].to_string();
+            let expected = self.key().await?.catalog_mac(volume, &catalog);
+            verify_slices_are_equal(expected.as_bytes(), file["mac"].as_str().unwrap_or_default().as_bytes())
+                .map_err(|_| Error::ForgedCatalog)?;
+            return Ok(Some(serde_json::from_str(&catalog)?));
         }
         // A new catalog would expire all existing snapshots (invariant D2).
         if self.snapshots(volume).await?.is_empty() { Ok(None) } else { Err(Error::NoCatalog) }
     }
 
     async fn set_catalog(&self, volume: &str, catalog: &Catalog) -> Result<(), Error> {
-        self.write(&format!("{volume}/{CATALOG}"), serde_json::to_vec_pretty(catalog)?.into()).await
+        let catalog = serde_json::to_value(catalog)?;
+        let mac = self.key().await?.catalog_mac(volume, &catalog.to_string());
+        let file = serde_json::json!({"catalog": catalog, "mac": mac});
+        self.write(&format!("{volume}/{CATALOG}"), serde_json::to_vec_pretty(&file)?.into()).await
     }
 
     async fn snapshots(&self, volume: &str) -> Result<Vec<String>, Error> {

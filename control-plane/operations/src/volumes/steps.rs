@@ -257,7 +257,7 @@ impl Shared {
         }
         if has_moved {
             self.retire(view, view.holder(), catalog.epoch, true).await?;
-            // The catalog is not authenticated, so it must not be able to mount an arbitrary host directory.
+            // Even an authentic catalog must not be able to mount an arbitrary host directory.
             let directory = catalog.path.rsplit_once('/').unwrap_or_default().0;
             patch = switch(catalog.epoch, &catalog.node, &format!("{directory}/{}", view.name()));
         }

@@ -56,8 +56,12 @@ impl Storage {
     }
 
     pub(super) async fn password(&self, volume: &str) -> Result<String, Error> {
+        Ok(self.key().await?.volume_password(volume))
+    }
+
+    pub(super) async fn key(&self) -> Result<Key, Error> {
         let pki_dir = self.pki_dir.clone();
-        Ok(spawn_blocking(move || Key::of_cluster(&pki_dir)).await??.volume_password(volume))
+        Ok(spawn_blocking(move || Key::of_cluster(&pki_dir)).await??)
     }
 
     /// The size of a file, if it exists.

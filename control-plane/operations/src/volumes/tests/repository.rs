@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 
 use apiserver::endpoint::Call;
 use client::{
-    volume_backups::Backup,
+    volume_backups::{Backup, Catalog},
     volume_tasks::{Action, Mode, Phase, Spec, VolumeTask},
 };
 use sha2::{Digest as _, Sha256};
 
 use crate::{
-    backup::{Options, hex},
+    backup::{Key, Options, hex},
     volumes::{
         Error, Repositories as _,
         endpoint::{
@@ -84,6 +84,24 @@ async fn a_node_can_neither_change_nor_delete_a_backup() {
     }
     assert_eq!(storage.list("v/data").await.unwrap().len(), 1);
     assert!(matches!(storage.catalog("v").await, Err(Error::NoCatalog)));
+}
+
+#[tokio::test]
+async fn a_modified_or_copied_catalog_is_rejected() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("backup.key"), Key::generate().to_string()).unwrap();
+    let options = Options { location: dir.path().display().to_string(), ..Options::default() };
+    let storage = Storage::new(options, dir.path().to_owned());
+    let catalog = Catalog { node: "good".into(), ..Catalog::default() };
+    storage.set_catalog("v", &catalog).await.unwrap();
+    assert_eq!(storage.catalog("v").await.unwrap(), Some(catalog));
+    let text = std::fs::read_to_string(dir.path().join("volumes/v/kontiki.json")).unwrap();
+    for (volume, forged) in
+        [("v", text.replace("good", "evil")), ("v", text.replace("mac", "x")), ("w", text)]
+    {
+        storage.write(&format!("{volume}/kontiki.json"), forged.into()).await.unwrap();
+        assert!(matches!(storage.catalog(volume).await, Err(Error::ForgedCatalog)));
+    }
 }
 
 #[test]
