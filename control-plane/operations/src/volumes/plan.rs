@@ -280,12 +280,19 @@ fn fits(node: &Node, pods: &[Pod]) -> bool {
 }
 
 /// Keeps pinned backups and the two newest. Within `retention`, it keeps all of the last hour, one per hour for a day, and then one per
-/// day. Ages count from the second newest backup, so one that follows an outage or a clock jump does not expire the others.
+/// day. Ages count from the second newest backup, and exclude the latest gap that exceeds `retention`, so an outage or a clock
+/// jump does not expire the history (invariant D1).
 pub(super) fn expire(backups: &mut Vec<Backup>, pinned: &BTreeSet<String>, retention: i64) {
     let [.., previous, newest] = backups.as_slice() else { return };
     let (reference, mut periods) = (previous.time.min(newest.time), BTreeSet::new());
+    let (resumed, gap) = backups
+        .windows(2)
+        .map(|pair| (pair[1].time, pair[1].time.saturating_sub(pair[0].time)))
+        .rfind(|&(resumed, gap)| resumed <= reference && gap > retention)
+        .unwrap_or_default();
     backups.retain(|backup| {
-        let age = reference.saturating_sub(backup.time);
+        let skipped = if backup.time < resumed { gap } else { 0 };
+        let age = reference.saturating_sub(backup.time).saturating_sub(skipped);
         let period = if age < DAY { HOUR } else { DAY };
         pinned.contains(&backup.snapshot)
             || age <= retention && (age < HOUR || periods.insert((period, backup.time / period)))

@@ -117,4 +117,9 @@ fn retention_thins_old_backups_and_keeps_pinned_ones() {
     backups.push(at(400 * DAY));
     expire(&mut backups, &pinned, 3 * DAY);
     assert!(backups.contains(&at(8 * DAY)), "one clock jump expires nothing");
+    for time in (400 * DAY + 900..=404 * DAY).step_by(900) {
+        backups.push(at(time));
+        expire(&mut backups, &pinned, 3 * DAY);
+        assert_eq!(backups.contains(&at(8 * DAY)), time <= 401 * DAY + 900, "{time}");
+    }
 }
