@@ -62,8 +62,12 @@ invitation() { echo "--join $(address "$1") --token $(on "$1" "kontiki token cre
 
 # NAME NODE: starts the pod NAME-0, with the claim NAME mounted at /data.
 create_database() {
+	# In a random order, a disk can go missing right after a cluster restore. A backup would then replace the volume.
+	local interval=15m
+	[ -z "${SEED:-}" ] || interval=0s
 	k apply --namespace shop --filename - <<-END
-		{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: $1}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}}
+		{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: $1, annotations: {volumes.kontiki.io/backup-interval: $interval}},
+		  spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}}
 		---
 		{apiVersion: apps/v1, kind: StatefulSet, metadata: {name: $1}, spec: {selector: {matchLabels: {app: $1}}, template: {
 		  metadata: {labels: {app: $1}},

@@ -12,7 +12,8 @@ metadata: {name: database}
 spec:
   selector: {matchLabels: {app: database}}
   template:
-    metadata: {labels: {app: database}}
+    # The servers may be destroyed during a backup. Its freeze must end before the clients time out.
+    metadata: {labels: {app: database}, annotations: {volumes.kontiki.io/freeze-timeout: 3s}}
     spec:
       nodeSelector: {kubernetes.io/hostname: n1}
       terminationGracePeriodSeconds: 1
