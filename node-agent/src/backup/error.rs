@@ -13,6 +13,8 @@ pub enum Error {
     NoRestic,
     #[error("cannot reach the volume's backup repository")]
     Repository(#[source] Box<dyn std::error::Error + Send + Sync>),
+    #[error("the backup location is full, read-only or unreachable; see the server's log ({0})")]
+    Location(String),
     #[error("{command} failed: {output}")]
     Command { command: &'static str, output: String },
     #[error("{0:?} is not a snapshot of a volume")]

@@ -193,6 +193,7 @@ struct Message {
     total_bytes: u64,
     snapshot_id: Option<String>,
     message: Option<String>,
+    error: serde_json::Value,
     path: String,
     modifier: String,
 }
@@ -339,7 +340,7 @@ impl Session<'_> {
                     (bytes_done, failing_since) = (done, None);
                 }
                 self.transfer.report(done, message.total_bytes.max(done));
-            } else if !line.starts_with("restoring <") {
+            } else if !line.is_empty() && !line.starts_with("restoring <") {
                 // Newer versions retry for 15 minutes, and only with the same server.
                 let is_stuck = self.version >= Version::INCREMENTAL
                     && line.contains(", retrying after ")
@@ -349,21 +350,23 @@ impl Session<'_> {
                 let is_partial = name == "restic diff" && line.starts_with("error");
                 // The first line usually has the cause, and the last one the conclusion.
                 errors.truncate(1);
-                errors.push(
-                    message
-                        .message
-                        .unwrap_or(line)
-                        .trim()
-                        .chars()
-                        .take(limits::BACKUP_OUTPUT_CHARS_MAX)
-                        .collect(),
-                );
+                let text = message.error["message"].as_str().or(message.message.as_deref()).unwrap_or(&line);
+                errors.push(text.trim().chars().take(limits::BACKUP_OUTPUT_CHARS_MAX).collect());
                 if is_stuck || is_partial {
                     break false;
                 }
             }
         };
-        if is_success { Ok(result) } else { Err(Error::Command { command: name, output: errors.join("; ") }) }
+        if is_success {
+            return Ok(result);
+        }
+        let output = errors.join("; ");
+        // restic does not show the body of a response.
+        Err(if output.contains("(503)") {
+            Error::Location(output)
+        } else {
+            Error::Command { command: name, output }
+        })
     }
 }
 
