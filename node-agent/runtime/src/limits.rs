@@ -26,6 +26,8 @@ pub const EVENT_QUEUE_MAX: usize = 1024;
 
 /// Changes of containers that a shim queues for the runtime, which connects again if it falls further behind. Every shim pays for all slots.
 pub const SHIM_CHANGES_MAX: usize = 64;
+/// While the machine shuts down, a shim exits this long after its last container, so that it can finish the logs.
+pub const SHIM_HALT_DELAY: Duration = Duration::from_millis(500);
 
 /// How long a new shim may take until its control socket answers.
 pub const SHIM_START_TIMEOUT: Duration = Duration::from_secs(20);

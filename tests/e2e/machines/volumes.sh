@@ -250,11 +250,12 @@ chapter_machine_return() {
 }
 
 chapter_reboot() {
-	local name
-	name=$(holder)
+	local name began
+	name=$(holder) began=$(now_ms)
 	# The shutdown may kill the command.
 	on "$name" 'systemctl reboot' || true
 	await "$name has shut down" test ! -e "$MACHINES/$name/pid"
+	figure "reboot: ms to shut down" $(($(now_ms) - began)) 45000
 	"$machine" start "$name"
 	await_writes
 	await "PostgreSQL reports a clean shutdown" prints 'database system was shut down at' k logs postgres-0

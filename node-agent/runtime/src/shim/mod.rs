@@ -48,7 +48,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{Notify, broadcast, oneshot};
 
 use crate::error::{Error, Result};
-use crate::limits::SHIM_CHANGES_MAX;
+use crate::limits::{SHIM_CHANGES_MAX, SHIM_HALT_DELAY};
 use crate::sys::cgroup::Layout;
 use crate::sys::{files, namespaces, sockets};
 use container::Container;
@@ -164,11 +164,17 @@ fn leave_parent(config: &Config, cgroups: &Layout) -> Result<()> {
     Ok(())
 }
 
+/// Whether systemd is in the last phase of a shutdown, in which it waits 90 s for processes that ignore SIGTERM.
+fn is_machine_halting() -> bool {
+    // The kernel truncates the name.
+    std::fs::read("/proc/1/comm").is_ok_and(|name| name == b"systemd-shutdow\n")
+}
+
 impl Shim {
     async fn event_loop(self: Rc<Self>) -> Result<()> {
         let mut ended =
             signal(SignalKind::child()).map_err(Error::system("listening for ended processes"))?;
-        // A service manager that stops everything at once must not stop pods: only the runtime ends a shim.
+        // A service manager that stops everything at once must not stop pods: only the runtime or a shutdown of the machine ends a shim.
         let mut ignored = [
             signal(SignalKind::hangup()).map_err(Error::system("ignoring signals"))?,
             signal(SignalKind::interrupt()).map_err(Error::system("ignoring signals"))?,
@@ -179,12 +185,15 @@ impl Shim {
             tokio::net::UnixListener::from_std(listener).map_err(Error::system("serving the socket"))?;
         self.reap();
         let [hangup, interrupt, terminate] = &mut ignored;
+        let mut is_halting = false;
         loop {
+            let is_finished = is_halting && self.waiting.borrow().is_empty();
             tokio::select! {
                 _ = ended.recv() => self.reap(),
                 _ = hangup.recv() => {}
                 _ = interrupt.recv() => {}
-                _ = terminate.recv() => {}
+                _ = terminate.recv() => is_halting = is_machine_halting(),
+                () = tokio::time::sleep(SHIM_HALT_DELAY), if is_finished => return Ok(()),
                 () = self.shutdown.notified() => return Ok(()),
                 accepted = listener.accept() => match accepted {
                     Ok((stream, _)) => {
