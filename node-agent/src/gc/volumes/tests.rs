@@ -282,3 +282,12 @@ async fn a_retired_copy_is_never_taken_back_and_expires_only_after_a_move() {
         assert_eq!(node.state(), state);
     }
 }
+
+#[tokio::test]
+async fn a_retired_copy_with_a_damaged_record_never_expires() {
+    let node = Fixture::new().await;
+    fs::write(node.path("volumes/.records/v"), "damaged").unwrap();
+    node.directory.retire("v", 1, false).unwrap();
+    node.sweep(PERIOD + 1).await;
+    assert_eq!(node.state(), Some(State::Held));
+}
