@@ -200,6 +200,14 @@ pub const VOLUME_GC: Duration = Duration::from_secs(30);
 pub const VOLUME_TRANSFERS_MAX: usize = 2;
 /// Restores whose snapshot is remembered. For a forgotten one, the last pass of a move reads the whole staged copy.
 pub const STAGED_SNAPSHOTS_MAX: usize = 1024;
+/// Moves whose block hashes are remembered. Beyond this limit or one of the next three, a move ends with a full pass instead of a delta.
+pub const DELTA_BASELINES_MAX: usize = 32;
+/// The size of a volume's files. Their hashes take 0.2% of that in a temporary file.
+pub const DELTA_VOLUME_BYTES_MAX: u64 = 256 << 30;
+/// The size of a volume's file list in memory, which is enough for about 100,000 files.
+pub const DELTA_METADATA_BYTES_MAX: usize = 32 << 20;
+/// The size of a delta, which both nodes store in a temporary file.
+pub const DELTA_BYTES_MAX: usize = 1 << 30;
 /// Time between two updates of a volume task's status.
 pub const VOLUME_PROGRESS: Duration = Duration::from_secs(2);
 /// How often a task checks whether pods have released a volume. This adds to the downtime of a move.

@@ -126,6 +126,10 @@ pub enum Step {
     Stop,
     /// Those pods terminate.
     Drain,
+    /// The source node uploads the changed blocks. If this step or the next fails, the move continues with `FinalBackup`.
+    SendDelta,
+    /// The target node applies them, and the move continues with `Activate`.
+    ApplyDelta,
     /// The source node uploads the remaining changes.
     FinalBackup,
     /// The controller adds the backup to the catalog.

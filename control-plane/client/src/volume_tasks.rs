@@ -13,6 +13,8 @@ use crate::volumes::annotation;
 
 /// Annotation of a Node whose agent runs tasks and honors [`EPOCH`] and [`HOLD`].
 pub const SUPPORTED: &str = "volumes.kontiki.io/tasks";
+/// The value of [`SUPPORTED`] if the agent also knows [`Action::SendDelta`] and [`Action::ApplyDelta`].
+pub const WITH_DELTAS: &str = "deltas";
 /// Annotation of a PersistentVolume with the epoch of its valid copy.
 pub const EPOCH: &str = "volumes.kontiki.io/epoch";
 /// Annotation of a PersistentVolume that forbids new mounts. Its value is the reason.
@@ -63,6 +65,16 @@ pub enum Action {
         /// The repository, which is another volume's if the claim has a data source.
         repository: String,
         /// The restic snapshot ID.
+        snapshot: String,
+    },
+    /// Waits until no pod uses the live copy, and uploads its changed blocks. The resulting snapshot is not a backup.
+    SendDelta {
+        /// The ID of the snapshot that was staged.
+        base: String,
+    },
+    /// Writes those blocks to the staged copy, and verifies the result.
+    ApplyDelta {
+        /// The ID of the snapshot with the blocks.
         snapshot: String,
     },
     /// Makes the staged copy the live one, and moves an older live copy to the trash.

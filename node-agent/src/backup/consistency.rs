@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// Covers timestamps with a resolution of one second, and the second by which a last pass is dated after its warm-up.
-const SLACK: Duration = Duration::from_secs(3);
+pub(super) const SLACK: Duration = Duration::from_secs(3);
 
 /// Returns the ID of the new snapshot, which old versions of restic abbreviate.
 pub(super) async fn back_up(session: &Session<'_>, mode: Mode) -> Result<String, Error> {
@@ -79,7 +79,7 @@ async fn invalidate(path: &Path, parent: Option<&Snapshot>) -> Result<(), Error>
 }
 
 /// Detects writers that were not frozen, such as a pod that has just started.
-async fn check_unchanged(transfer: &Transfer, since: Timestamp) -> Result<(), Error> {
+pub(super) async fn check_unchanged(transfer: &Transfer, since: Timestamp) -> Result<(), Error> {
     let is_changed =
         move |path: &Path| snapshot::any(path, |_, changed| since < changed && changed <= Timestamp::now());
     if !transfer.writers.may_write() && on_files("scan the volume", &transfer.path, is_changed).await? {

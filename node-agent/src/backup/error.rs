@@ -26,6 +26,10 @@ pub enum Error {
     FreezeTimeout { limit: Duration },
     #[error("a process wrote to the volume during the last pass, so the snapshot is not consistent")]
     Modified,
+    #[error(
+        "the node has no record of the first pass: its agent has restarted, or could not hash the volume"
+    )]
+    NoBaseline,
     #[error("the annotation {key} of pod {pod} must be {expected}")]
     Annotation { pod: String, key: &'static str, expected: &'static str },
     #[error("the hook {key} of pod {pod} exited with code {code}: {output}")]

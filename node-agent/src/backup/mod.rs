@@ -3,6 +3,7 @@
 //! [`Directory`] decides which copy of a volume is live, and an [`Engine`] transfers the data. Every task can be interrupted and run again.
 
 mod consistency;
+mod delta;
 mod error;
 mod quiesce;
 mod restic;
@@ -50,6 +51,10 @@ pub trait Engine: Send + Sync + 'static {
     async fn back_up(&self, transfer: &Transfer, mode: Mode) -> Result<String, Error>;
     /// Makes the directory equal to a snapshot, durably. It may contain the result of an earlier or interrupted call.
     async fn restore(&self, transfer: &Transfer, snapshot: &str) -> Result<(), Error>;
+    /// Uploads the changes of an unused directory since its [`Mode::Live`] snapshot `base`, and returns the ID of that delta.
+    async fn send_delta(&self, transfer: &Transfer, base: &str) -> Result<String, Error>;
+    /// Applies a delta to the restored copy of its base, durably. Fails unless the result equals the source.
+    async fn apply_delta(&self, transfer: &Transfer, snapshot: &str) -> Result<(), Error>;
 }
 
 /// The subject of a call to an [`Engine`].
@@ -205,6 +210,18 @@ impl Runner {
                 // Only an empty directory can get a quota project. The first mount sets its limit.
                 self.shared.kernel.limit(&transfer.path, 0).map_err(Error::io("assign a quota project"))?;
                 self.engine.restore(transfer, snapshot).await?;
+                self.on_disk(task, Directory::finish_staging).await?;
+            }
+            Action::SendDelta { base } => {
+                transfer.repository.clone_from(&task.volume);
+                self.when_unused(task, |directory, name, _| directory.check_unused(name)).await?;
+                transfer.path = self.on_disk(task, Directory::live_copy).await?;
+                return self.engine.send_delta(transfer, base).await;
+            }
+            Action::ApplyDelta { snapshot } => {
+                transfer.repository.clone_from(&task.volume);
+                transfer.path = self.on_disk(task, Directory::begin_staging).await?;
+                self.engine.apply_delta(transfer, snapshot).await?;
                 self.on_disk(task, Directory::finish_staging).await?;
             }
             Action::Activate => {

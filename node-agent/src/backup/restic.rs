@@ -4,14 +4,14 @@ use std::{
     collections::BTreeMap,
     fs::{self, File},
     io::{self, Write as _},
-    os::fd::AsRawFd as _,
+    os::{fd::AsRawFd as _, unix::fs::OpenOptionsExt as _},
     path::{Path, PathBuf},
     process::Stdio,
     sync::Arc,
 };
 
 use async_trait::async_trait;
-use client::volume_tasks::Mode;
+use client::{error::chain, volume_tasks::Mode};
 use futures::StreamExt as _;
 use jiff::Timestamp;
 use parking_lot::Mutex;
@@ -19,8 +19,12 @@ use rustix::fs::{MemfdFlags, memfd_create};
 use serde::Deserialize;
 use tokio::{process::Command, time::Instant};
 use tokio_util::codec::{AnyDelimiterCodec, FramedRead};
+use tracing::warn;
 
-use super::{Engine, Error, Transfer, consistency};
+use super::{
+    Engine, Error, Transfer, consistency,
+    delta::{self, Baseline},
+};
 use crate::{
     limits,
     sys::{
@@ -80,12 +84,32 @@ pub struct Restic {
     servers: Arc<dyn Servers>,
     /// The snapshot that each recently restored directory equals.
     restored: Mutex<BTreeMap<PathBuf, String>>,
+    /// The snapshot and the baseline of each directory that is being moved.
+    baselines: Mutex<BTreeMap<PathBuf, (String, Baseline)>>,
 }
 
 impl Restic {
     /// Runs `binary`, which may be a name in `PATH`, and keeps its cache below `dir`.
     pub fn new(binary: PathBuf, dir: PathBuf, servers: Arc<dyn Servers>) -> Self {
-        Self { binary, dir, servers, restored: Mutex::default() }
+        Self { binary, dir, servers, restored: Mutex::default(), baselines: Mutex::default() }
+    }
+
+    /// Runs blocking file operations with an empty file that has no name. Not every file system supports `O_TMPFILE`.
+    async fn with_temporary_file<T: Send + 'static>(
+        &self,
+        action: &'static str,
+        path: &Path,
+        work: impl FnOnce(&Path, File) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, Error> {
+        let dir = self.dir.clone();
+        on_files(action, path, move |path| {
+            fs::create_dir_all(&dir)?;
+            let name = dir.join(format!("temporary-{}", Timestamp::now().as_nanosecond()));
+            let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&name)?;
+            fs::remove_file(name)?;
+            work(path, file)
+        })
+        .await
     }
 
     async fn open<'a>(&'a self, transfer: &'a Transfer) -> Result<Session<'a>, Error> {
@@ -113,12 +137,54 @@ impl Engine for Restic {
         if !session.exists {
             session.run("restic init", session.command("init", &transfer.path)?, 0).await?;
         }
+        self.baselines.lock().remove(&transfer.path);
+        let baseline = if mode == Mode::Live {
+            let read = self.with_temporary_file("hash the volume", &transfer.path, Baseline::read).await;
+            read.inspect_err(|error| warn!(error = chain(error), "the move will end with a full pass")).ok()
+        } else {
+            None
+        };
         let id = Box::pin(consistency::back_up(&session, mode)).await?;
-        if is_snapshot_id(&id) {
-            return Ok(id);
+        let id = session.full_id(id).await?;
+        if let Some(baseline) = baseline {
+            let mut baselines = self.baselines.lock();
+            if baselines.len() >= limits::DELTA_BASELINES_MAX {
+                baselines.pop_first();
+            }
+            baselines.insert(transfer.path.clone(), (id.clone(), baseline));
         }
-        let found = session.snapshots(&id).await?.pop();
-        found.map(|snapshot| snapshot.id).ok_or(Error::InvalidSnapshot(id))
+        Ok(id)
+    }
+
+    async fn send_delta(&self, transfer: &Transfer, base: &str) -> Result<String, Error> {
+        let found = self.baselines.lock().remove(&transfer.path);
+        let (_, baseline) = found.filter(|(id, _)| id == base).ok_or(Error::NoBaseline)?;
+        let (session, began) = (self.open(transfer).await?, Timestamp::now());
+        let diff = move |path: &Path, file: File| baseline.diff(path, file);
+        let file = self.with_temporary_file("find the changed blocks", &transfer.path, diff).await?;
+        let mut command = session.command("backup", &transfer.path)?;
+        // With this time, a delta is never the latest snapshot.
+        command.args(["--stdin", "--force", "--host=kontiki", "--tag=delta", "--time=2000-01-01 00:00:00"]);
+        command.stdin(file);
+        let id = session.upload(command, 0).await?;
+        consistency::check_unchanged(transfer, began).await?;
+        session.full_id(id).await
+    }
+
+    async fn apply_delta(&self, transfer: &Transfer, id: &str) -> Result<(), Error> {
+        if !is_snapshot_id(id) {
+            return Err(Error::InvalidSnapshot(id.to_owned()));
+        }
+        // Without this entry, a full pass after a failure compares the contents of all files.
+        self.restored.lock().remove(&transfer.path).ok_or(Error::NoBaseline)?;
+        let (session, path) = (self.open(transfer).await?, &transfer.path);
+        let (output, file) = self
+            .with_temporary_file("store the delta", path, |_, file| Ok((file.try_clone()?, file)))
+            .await?;
+        let mut command = session.command("dump", path)?;
+        command.args(["--no-lock", id, "/stdin"]).stdout(output);
+        session.run("restic dump", command, 0).await?;
+        on_files("apply the changed blocks", path, move |path| delta::apply(path, file)).await
     }
 
     async fn restore(&self, transfer: &Transfer, id: &str) -> Result<(), Error> {
@@ -231,7 +297,18 @@ impl Session<'_> {
                 .args(["--ignore-inode", "--tag=consistent", "--tag"])
                 .arg(Pass::clone_tag(self.transfer.epoch)),
         };
-        let tolerated = if pass == Pass::WarmUp { INCOMPLETE } else { 0 };
+        self.upload(command, if pass == Pass::WarmUp { INCOMPLETE } else { 0 }).await
+    }
+
+    async fn full_id(&self, id: String) -> Result<String, Error> {
+        if is_snapshot_id(&id) {
+            return Ok(id);
+        }
+        let found = self.snapshots(&id).await?.pop();
+        found.map(|snapshot| snapshot.id).ok_or(Error::InvalidSnapshot(id))
+    }
+
+    async fn upload(&self, command: Command, tolerated: i32) -> Result<String, Error> {
         let output = self.run("restic backup", command, tolerated).await?;
         let summary: Message = serde_json::from_str(&output).unwrap_or_default();
         self.transfer.report(summary.total_bytes, summary.total_bytes);
@@ -301,21 +378,23 @@ impl Session<'_> {
     }
 
     fn confined(&self, binary: &Path, path: &Path, is_writable: bool) -> Result<Command, Error> {
-        confine::command(binary, &self.restic.dir.join("mount"), path, is_writable)
-            .map_err(Error::io("create restic's directory"))
+        let mut command = confine::command(binary, &self.restic.dir.join("mount"), path, is_writable)
+            .map_err(Error::io("create restic's directory"))?;
+        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        Ok(command)
     }
 
     /// Runs a command, reports its progress, and returns its result line or the modified paths, each with a final NUL.
     /// `tolerated` is an exit code that also means success.
     async fn run(&self, name: &'static str, mut command: Command, tolerated: i32) -> Result<String, Error> {
-        let child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
+        let child = command.spawn();
         let mut child =
             child.map_err(Error::io("start a confined process, which needs Linux 5.10 or later"))?;
         let codec =
             AnyDelimiterCodec::new_with_max_length(b"\n".to_vec(), Vec::new(), limits::BACKUP_LINE_BYTES_MAX);
-        let stdout = FramedRead::new(child.stdout.take().expect("it is piped"), codec.clone());
+        let stdout = child.stdout.take().map(|stdout| FramedRead::new(stdout, codec.clone()));
         let stderr = FramedRead::new(child.stderr.take().expect("it is piped"), codec);
-        let mut lines = futures::stream::select(stdout, stderr);
+        let mut lines = futures::stream::select(futures::stream::iter(stdout).flatten(), stderr);
         let (mut result, mut errors) = (String::new(), Vec::<String>::new());
         let (mut bytes_done, mut failing_since) = (0, None::<Instant>);
         let is_success = loop {

@@ -83,6 +83,60 @@ async fn a_move_preserves_metadata_and_a_damaged_snapshot_fails() {
 }
 
 #[tokio::test]
+async fn a_delta_contains_only_the_changed_blocks() {
+    for binary in binaries() {
+        let dir = tempfile::tempdir().unwrap();
+        let node = Fixture::new(binary, dir.path());
+        let base = node.copy(Mode::Live).await;
+        sh(
+            &node.source.path,
+            "for at in 1 3000 6000; do echo 2 | dd of=sparse seek=$at conv=notrunc; done; echo 2 >>sparse
+            echo 2 >old; touch -d 2001-01-01 old; echo 2 >>file; mv dir new; rm fifo; echo 2 >dir",
+        );
+        let id = node.restic.send_delta(&node.source, &base).await.unwrap();
+        assert!(node.source.status.lock().bytes_total < 64 << 10);
+        node.restic.apply_delta(&node.target, &id).await.unwrap();
+        assert_eq!(sh(&node.source.path, DESCRIBE), sh(&node.target.path, DESCRIBE));
+    }
+}
+
+#[test]
+fn a_delta_fails_unless_the_result_equals_the_source() {
+    for (script, expected) in [
+        ("touch source/large; echo 1 | dd of=target/large conv=notrunc", "a block differs"),
+        ("ln -s large source/link", "the metadata differs"),
+        ("ln source/large source/link", "the metadata differs"),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let (source, file) = (dir.path().join("source"), || tempfile::tempfile().unwrap());
+        sh(dir.path(), "mkdir source; truncate -s 2M source/large; cp -a source target");
+        let baseline = delta::Baseline::read(&source, file()).unwrap();
+        sh(dir.path(), script);
+        let error =
+            delta::apply(&dir.path().join("target"), baseline.diff(&source, file()).unwrap()).unwrap_err();
+        assert!(error.to_string().contains(expected), "{script}: {error}");
+    }
+}
+
+#[test]
+fn a_forged_delta_cannot_leave_the_volume() {
+    let dir = tempfile::tempdir().unwrap();
+    sh(dir.path(), "mkdir target; echo 1 >secret; ln -s .. target/up; ln -s ../secret target/link");
+    let entry =
+        |mode: u32| json!({"mode": mode, "owner": [0, 0], "modified": [0, 0], "size": 0, "details": ""});
+    for name in ["./../secret", "./../new", "./up/secret", "./up/new", "./link"] {
+        let mut entries = json!({".": entry(0o040_700), "./up": entry(0o120_777)});
+        entries[name] = entry(0o100_600);
+        entries["./link"] = entry(0o120_777);
+        let (file, key) = (tempfile::tempfile().unwrap(), [0_u8; 16]);
+        serde_json::to_writer(&file, &json!({"key": key, "entries": entries, "changed": [name]})).unwrap();
+        let error = delta::apply(&dir.path().join("target"), file).unwrap_err();
+        assert_ne!(error.kind(), std::io::ErrorKind::InvalidData, "the header is valid");
+        assert_eq!(sh(dir.path(), "ls; cat secret"), "secret\ntarget\n1\n", "{name}");
+    }
+}
+
+#[tokio::test]
 async fn a_write_to_a_dirty_mapped_page_reaches_the_next_backup() {
     let Some(binary) = binaries().pop_first() else { return };
     let dir = tempfile::tempdir().unwrap();

@@ -108,7 +108,8 @@ impl From<Error> for Status {
 
 pub(super) fn grant(task: &VolumeTask, node: &str, wanted: &str) -> Option<Grant> {
     let (repository, grant) = match &task.spec.action {
-        Action::Backup { .. } => (&task.spec.volume, Grant::Append),
+        Action::Backup { .. } | Action::SendDelta { .. } => (&task.spec.volume, Grant::Append),
+        Action::ApplyDelta { .. } => (&task.spec.volume, Grant::Read),
         Action::Restore { repository, .. } => (repository, Grant::Read),
         Action::Activate | Action::Retire { .. } | Action::Abandon => return None,
     };

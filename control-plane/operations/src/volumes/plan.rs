@@ -9,7 +9,7 @@ use client::{
         Backup, INTERVAL, Operation, RECOVERY, REQUEST, RETENTION, Request, SOURCE, State, Step, Trigger,
         Verb,
     },
-    volume_tasks::{self, Action, Mode, SUPPORTED, Spec},
+    volume_tasks::{self, Action, Mode, SUPPORTED, Spec, WITH_DELTAS},
     volumes::{self, PROVISIONED_BY, annotation},
 };
 use k8s_openapi::api::{
@@ -37,6 +37,8 @@ const HELD_TIMEOUT: i64 = 600;
 const COPY_TIMEOUT: i64 = DAY;
 /// After a cluster restore, a node has this long to register before its volumes are restored elsewhere.
 pub(super) const REJOIN_GRACE: i64 = 60;
+/// For a smaller volume, a full pass is about as fast as a delta, and it also creates a backup.
+const DELTA_VOLUME_BYTES_MIN: u64 = 16 << 20;
 
 /// A volume and the objects that affect it.
 pub(super) struct View {
@@ -200,16 +202,33 @@ pub(super) fn check(view: &View, operation: &Operation) -> Result<(), Error> {
 }
 
 /// The step after the current one.
-pub(super) fn next_step(operation: &Operation) -> Option<Step> {
+pub(super) fn next_step(view: &View, operation: &Operation) -> Option<Step> {
     use Step::{Activate, Drain, FinalBackup, FinalStage, Publish, Record, Stage, Stop};
     let steps: &[Step] = match operation.request.verb {
         Verb::Backup => &[Step::Backup, Record],
+        Verb::Move if operation.step == Step::Drain && can_use_delta(view, operation) => &[Step::SendDelta],
+        Verb::Move if is_delta(operation.step) => &[Step::ApplyDelta, Activate],
         Verb::Move => &[Step::Backup, Stage, Stop, Drain, FinalBackup, Record, FinalStage, Activate, Publish],
         Verb::Restore if operation.trigger == Trigger::Source => &[Stage, Activate, Publish],
         Verb::Restore => &[Stage, Stop, Drain, Activate, Publish],
         Verb::Cancel => &[],
     };
     steps.iter().copied().find(|step| *step > operation.step)
+}
+
+pub(super) fn is_delta(step: Step) -> bool {
+    matches!(step, Step::SendDelta | Step::ApplyDelta)
+}
+
+/// A delta creates no backup, so one must exist: only a restore can replace a move whose target fails after the switch.
+fn can_use_delta(view: &View, operation: &Operation) -> bool {
+    let is_supported = |name: &str| {
+        view.node(name).is_some_and(|node| annotation(&node.metadata, SUPPORTED) == Some(WITH_DELTAS))
+    };
+    view.state.last_backup.is_some()
+        && operation.backup.bytes >= DELTA_VOLUME_BYTES_MIN
+        && is_supported(&operation.from)
+        && is_supported(&operation.to)
 }
 
 /// Whether new mounts are forbidden during the current step.
@@ -223,6 +242,12 @@ pub(super) fn task(view: &View, operation: &Operation) -> Option<Spec> {
     let (node, epoch, action) = match operation.step {
         Step::Backup if operation.request.verb == Verb::Move => back_up(Mode::Live),
         Step::Backup => back_up(Mode::Consistent),
+        Step::SendDelta => {
+            (&operation.from, view.epoch(), Action::SendDelta { base: operation.backup.snapshot.clone() })
+        }
+        Step::ApplyDelta => {
+            (&operation.to, operation.id, Action::ApplyDelta { snapshot: operation.backup.snapshot.clone() })
+        }
         Step::FinalBackup => back_up(Mode::Final),
         Step::Stage | Step::FinalStage => {
             let (repository, snapshot) = (operation.repository.clone(), operation.backup.snapshot.clone());

@@ -48,14 +48,22 @@ impl Shared {
             return Ok(());
         }
         plan::check(view, &operation)?;
-        if !Box::pin(self.perform(view, &mut operation)).await? {
-            return Ok(());
-        }
+        let outcome = Box::pin(self.perform(view, &mut operation)).await;
+        let next = match outcome {
+            Ok(false) => return Ok(()),
+            Ok(true) => plan::next_step(view, &operation),
+            Err(error @ Error::Task { .. }) if plan::is_delta(operation.step) => {
+                let message = format!("Continuing with a full pass: {}", chain(&error));
+                self.warn(view, "VolumeDeltaFailed", message.chars().take(MESSAGE_CHARS_MAX).collect());
+                Some(Step::FinalBackup)
+            }
+            Err(error) => return Err(error),
+        };
         let (mut state, mut patch) = (view.state.clone(), json!({}));
         if operation.step == Step::Record {
             (state.last_backup, state.is_unconfirmed) = (Some(operation.backup.clone()), false);
         }
-        let Some(step) = plan::next_step(&operation) else {
+        let Some(step) = next else {
             return self.succeed(view, state, &operation).await;
         };
         if step == Step::Activate {
@@ -102,7 +110,13 @@ impl Shared {
                 self.retire(view, &operation.from, operation.id, operation.request.verb != Verb::Move)
                     .await?;
             }
-            Step::Backup | Step::Stage | Step::FinalBackup | Step::FinalStage | Step::Activate => {
+            Step::Backup
+            | Step::Stage
+            | Step::SendDelta
+            | Step::ApplyDelta
+            | Step::FinalBackup
+            | Step::FinalStage
+            | Step::Activate => {
                 return self.run_task(view, operation).await;
             }
         }
@@ -165,7 +179,7 @@ impl Shared {
             Phase::Failed => return Err(Error::Task { node: spec.node_name, message: status.message }),
             Phase::Succeeded => {}
         }
-        if matches!(spec.action, Action::Backup { .. }) {
+        if matches!(spec.action, Action::Backup { .. } | Action::SendDelta { .. }) {
             // Older versions of restic report only a prefix of the ID.
             let mut found = self.repositories.snapshots(view.name()).await?;
             found.retain(|id| !status.snapshot.is_empty() && id.starts_with(&status.snapshot));

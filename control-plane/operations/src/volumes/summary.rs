@@ -92,6 +92,8 @@ pub(super) fn activity(operation: &Operation) -> String {
         Step::Backup => "uploading",
         Step::Stage => "downloading",
         Step::Stop | Step::Drain => "stopping pods",
+        Step::SendDelta => "uploading the changed blocks",
+        Step::ApplyDelta => "downloading the changed blocks",
         Step::FinalBackup => "uploading the last changes",
         Step::FinalStage => "downloading the last changes",
         Step::Activate => "activating the new copy",

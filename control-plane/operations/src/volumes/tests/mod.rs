@@ -72,7 +72,7 @@ impl Cluster {
         let (client, term) = (Client::new(objects.clone()), CancellationToken::new());
         let cluster = Self { objects, client, location: Arc::default(), term, interval: Duration::ZERO };
         for name in ["a", "b"] {
-            let annotations = json!({SUPPORTED: "true", DIRECTORY: format!("/{name}")});
+            let annotations = json!({SUPPORTED: volume_tasks::WITH_DELTAS, DIRECTORY: format!("/{name}")});
             let metadata =
                 json!({"name": name, "labels": {plan::HOSTNAME: name}, "annotations": annotations});
             let status = json!({"conditions": [{"type": "Ready", "status": "True"}]});
@@ -126,7 +126,8 @@ impl Cluster {
     async fn finish(&mut self, node: &str, phase: Phase, id: &str) -> Action {
         let [mut task] = <[VolumeTask; 1]>::try_from(self.tasks().await).unwrap();
         assert_eq!(task.spec.node_name, node, "{task:?}");
-        if matches!(task.spec.action, Action::Backup { .. }) {
+        if matches!(task.spec.action, Action::Backup { .. } | Action::SendDelta { .. }) {
+            task.status.bytes_total = if id == "large" { 1 << 30 } else { 0 };
             self.location.snapshots.lock().push(id.to_owned());
         }
         (task.status.phase, task.status.snapshot) = (phase, id.to_owned());
@@ -194,6 +195,35 @@ async fn a_move_copies_the_rest_only_after_the_pod_has_terminated() {
 
     cluster.request("Backup").await;
     assert_eq!(*cluster.location.snapshots.lock(), ["final"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_large_move_ends_with_a_delta_or_falls_back_to_a_full_pass() {
+    for (support, phase, backup) in [
+        (volume_tasks::WITH_DELTAS, Some(Phase::Succeeded), "one"),
+        (volume_tasks::WITH_DELTAS, Some(Phase::Failed), "final"),
+        ("true", None, "final"),
+    ] {
+        let mut cluster = Cluster::new().await;
+        let patch = json!({"metadata": {"annotations": {SUPPORTED: support}}});
+        cluster.client.merge::<Node>("", "b", &patch).await.unwrap();
+        cluster.request("Backup").await;
+        cluster.succeed("a", "one").await;
+        cluster.request("Move").await;
+        cluster.succeed("a", "large").await;
+        cluster.succeed("b", "").await;
+        if let Some(phase) = phase {
+            assert_eq!(cluster.succeed("a", "delta").await, Action::SendDelta { base: "large".into() });
+            assert_eq!(cluster.finish("b", phase, "").await, Action::ApplyDelta { snapshot: "delta".into() });
+        }
+        assert_eq!(cluster.mountable_on("v").await, "");
+        if backup == "final" {
+            assert_eq!(cluster.succeed("a", "final").await, Action::Backup { mode: Mode::Final });
+            assert_eq!(cluster.succeed("b", "").await, restore("final"));
+        }
+        assert_eq!(cluster.succeed("b", "").await, Action::Activate);
+        assert_eq!(cluster.state().await.last_backup.unwrap().snapshot, backup);
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -63,6 +63,8 @@ impl Location {
     }
 
     async fn upload(&self, transfer: &Transfer, mode: Mode) -> io::Result<String> {
+        // Only the move of a large volume uses a delta.
+        transfer.report(0, if rand::random_bool(0.7) { 1 << 30 } else { 0 });
         let (epoch, mut content) = (epoch_of(&transfer.path)?, read(&transfer.path));
         self.delay(TRANSFER_MS).await?;
         if mode != Mode::Consistent {
@@ -111,6 +113,17 @@ impl Repository {
 impl Engine for Location {
     async fn back_up(&self, transfer: &Transfer, mode: Mode) -> Result<String, backup::Error> {
         self.upload(transfer, mode).await.map_err(|error| backup::Error::Repository(error.into()))
+    }
+
+    async fn send_delta(&self, transfer: &Transfer, _: &str) -> Result<String, backup::Error> {
+        self.back_up(transfer, Mode::Final).await
+    }
+
+    async fn apply_delta(&self, transfer: &Transfer, snapshot: &str) -> Result<(), backup::Error> {
+        if rand::random_bool(0.3) {
+            return Err(backup::Error::NoBaseline);
+        }
+        self.restore(transfer, snapshot).await
     }
 
     async fn restore(&self, transfer: &Transfer, snapshot: &str) -> Result<(), backup::Error> {

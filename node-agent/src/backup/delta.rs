@@ -1,0 +1,345 @@
+//! Transfers the last changes of a move as small blocks. restic's chunks have about 1 MiB, so scattered writes change nearly all of them.
+//!
+//! The source hashes its blocks before the first pass ([`Baseline`]), and later sends those that differ. The first pass may have read
+//! a write that was undone afterwards, so the target verifies every block that it keeps in a changed file, and the metadata of all files.
+//! It only creates directories and regular files. Any other change fails the verification, and the move continues with a full pass.
+//!
+//! A delta is a [`Header`] as one line of JSON, followed by a record for each block of each changed file:
+//!
+//! | first byte | remainder |
+//! |---|---|
+//! | 0 | the hash of a block that the target should have |
+//! | 1 | the content of the block |
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs::{self, File, Metadata, Permissions},
+    io::{self, BufRead as _, BufReader, BufWriter, Read as _, Seek as _, Write as _},
+    os::{
+        fd::AsRawFd as _,
+        unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _, fchown},
+    },
+    path::{Path, PathBuf},
+};
+
+use aws_lc_rs::aead::{AES_128_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
+use jiff::Timestamp;
+use rustix::{
+    fs::{FileType, Mode, OFlags, ResolveFlags, getxattr, listxattr, openat2, readlinkat},
+    io::Errno,
+};
+use serde::{Deserialize, Serialize};
+
+use super::consistency::SLACK;
+use crate::{
+    limits,
+    sys::{snapshot, tree},
+};
+
+/// The page size of PostgreSQL.
+const BLOCK_BYTES: usize = 8192;
+const HASH_BYTES: usize = 16;
+/// Changed files up to this size are sent completely, because lock files and free space maps often return to an earlier content.
+const SMALL_FILE_BYTES: u64 = 1 << 20;
+/// The kernel's limit for an extended attribute, and for the list of their names.
+const XATTR_BYTES_MAX: usize = 65536;
+/// The approximate size of an [`Entry`] without its path and details.
+const ENTRY_BYTES: usize = 200;
+const INSIDE: ResolveFlags =
+    ResolveFlags::BENEATH.union(ResolveFlags::NO_SYMLINKS).union(ResolveFlags::NO_XDEV);
+
+/// The state of a volume before the first pass.
+pub(super) struct Baseline {
+    key: [u8; 16],
+    hashes: File,
+    files: BTreeMap<String, BaselineFile>,
+}
+
+struct BaselineFile {
+    /// `None` if the file changed so recently that another write might get the same timestamp.
+    version: Option<FileVersion>,
+    first_hash: u64,
+    hash_count: u64,
+}
+
+/// The inode number and the change time.
+type FileVersion = (u64, i64, i64);
+/// By path, such as `./a/b`. A directory sorts before its contents.
+type Entries = BTreeMap<String, Entry>;
+
+#[derive(Serialize, Deserialize)]
+struct Header {
+    key: [u8; 16],
+    entries: Entries,
+    changed: BTreeSet<String>,
+}
+
+#[derive(PartialEq, Serialize, Deserialize)]
+struct Entry {
+    mode: u32,
+    owner: (u32, u32),
+    modified: (i64, i32),
+    size: u64,
+    /// The device number, link target, first hard link and extended attributes. They are only compared.
+    details: String,
+}
+
+impl Baseline {
+    /// Reads a volume that may be in use, and stores its hashes in an empty file.
+    pub(super) fn read(path: &Path, hashes: File) -> io::Result<Self> {
+        let settled = (Timestamp::now() - SLACK).as_second();
+        // After this, a write to a memory-mapped page updates the change time.
+        snapshot::sync(path)?;
+        let mut key = [0; 16];
+        aws_lc_rs::rand::fill(&mut key).map_err(io::Error::other)?;
+        let (root, hasher) = (File::open(path)?, Hasher::new(&key));
+        let (mut files, mut count, mut buffer) = (BTreeMap::new(), 0, [0; BLOCK_BYTES]);
+        let mut output = BufWriter::new(hashes);
+        for (name, entry) in scan(&root)?.into_iter().filter(|(_, entry)| entry.is_file()) {
+            // A file that has vanished or shrunk lacks hashes, so its blocks are sent.
+            let Ok(file) = open(&root, &name, false) else { continue };
+            let (metadata, first_hash) = (file.metadata()?, count);
+            for (offset, length) in blocks(entry.size) {
+                let block = &mut buffer[..length];
+                if entry.size <= SMALL_FILE_BYTES || file.read_exact_at(block, offset).is_err() {
+                    break;
+                }
+                output.write_all(&hasher.hash(block))?;
+                count += 1;
+            }
+            let version = (metadata.ctime() < settled).then_some(version_of(&metadata));
+            files.insert(name, BaselineFile { version, first_hash, hash_count: count - first_hash });
+        }
+        Ok(Self { key, hashes: output.into_inner()?, files })
+    }
+
+    /// Writes the changes of a volume that is no longer in use to an empty file, and rewinds it.
+    pub(super) fn diff(&self, path: &Path, delta: File) -> io::Result<File> {
+        let (root, hasher) = (File::open(path)?, Hasher::new(&self.key));
+        let mut header = Header { key: self.key, entries: scan(&root)?, changed: BTreeSet::new() };
+        for (name, _) in header.entries.iter().filter(|(_, entry)| entry.is_file()) {
+            let version = version_of(&resolve(&root, name)?.metadata()?);
+            if self.files.get(name).is_none_or(|before| before.version != Some(version)) {
+                header.changed.insert(name.clone());
+            }
+        }
+        let (mut output, mut sent, mut buffer) = (BufWriter::new(delta), 0, [0; BLOCK_BYTES]);
+        serde_json::to_writer(&mut output, &header)?;
+        output.write_all(b"\n")?;
+        for name in &header.changed {
+            let file = open(&root, name, false)?;
+            let (first, count) = self.files.get(name).map_or((0, 0), |old| (old.first_hash, old.hash_count));
+            let mut hashes = BufReader::new(&self.hashes);
+            hashes.seek(io::SeekFrom::Start(first * HASH_BYTES as u64))?;
+            let mut hashes = hashes.take(count * HASH_BYTES as u64);
+            for (offset, length) in blocks(header.entries[name].size) {
+                let (block, mut hash) = (&mut buffer[..length], [0; HASH_BYTES]);
+                file.read_exact_at(block, offset)?;
+                let is_changed = hashes.read_exact(&mut hash).is_err() || hash != hasher.hash(block);
+                let record = if is_changed { &*block } else { hash.as_slice() };
+                sent += record.len();
+                ensure(sent <= limits::DELTA_BYTES_MAX, name, "too much data has changed")?;
+                output.write_all(&[u8::from(is_changed)])?;
+                output.write_all(record)?;
+            }
+        }
+        output.rewind()?;
+        Ok(output.into_inner()?)
+    }
+}
+
+/// Applies an untrusted delta to a staged copy, durably. After an error, the content of that copy is arbitrary.
+pub(super) fn apply(path: &Path, delta: File) -> io::Result<()> {
+    let (root, mut input, mut line) = (File::open(path)?, BufReader::new(delta), Vec::new());
+    input.rewind()?;
+    input.by_ref().take(limits::DELTA_METADATA_BYTES_MAX as u64).read_until(b'\n', &mut line)?;
+    let Header { key, entries, changed } = serde_json::from_slice(&line)?;
+    for (name, old) in scan(&root)?.iter().rev() {
+        if entries.get(name).is_none_or(|new| new.kind() != old.kind()) {
+            in_parent(&root, name, tree::remove)?;
+        }
+    }
+    let hasher = Hasher::new(&key);
+    for (name, entry) in &entries {
+        if entry.kind() == FileType::Directory && resolve(&root, name).is_err() {
+            in_parent(&root, name, |path| fs::create_dir(path))?;
+        } else if changed.contains(name) {
+            if resolve(&root, name).is_err() {
+                in_parent(&root, name, |path| File::create_new(path).map(drop))?;
+            }
+            let file = open(&root, name, true)?;
+            ensure(patch(&file, entry.size, &hasher, &mut input)?, name, "a block differs from the source")?;
+            entry.set_on(&file)?;
+        }
+    }
+    for (name, entry) in entries.iter().filter(|(_, entry)| entry.kind() == FileType::Directory) {
+        entry.set_on(&File::from(openat2(
+            &root,
+            name.as_str(),
+            OFlags::DIRECTORY | OFlags::CLOEXEC,
+            Mode::empty(),
+            INSIDE,
+        )?))?;
+    }
+    let result = scan(&root)?;
+    for name in entries.keys().chain(result.keys()) {
+        ensure(entries.get(name) == result.get(name), name, "the metadata differs from the source")?;
+    }
+    snapshot::sync(path)
+}
+
+/// Returns whether all blocks that were not sent have the expected hash.
+fn patch(file: &File, size: u64, hasher: &Hasher, input: &mut BufReader<File>) -> io::Result<bool> {
+    let (mut old, mut new, mut is_changed) = ([0_u8; BLOCK_BYTES], [0_u8; BLOCK_BYTES], [0_u8]);
+    file.set_len(size)?;
+    for (offset, length) in blocks(size) {
+        file.read_exact_at(&mut old[..length], offset)?;
+        input.read_exact(&mut is_changed)?;
+        if is_changed == [0] {
+            input.read_exact(&mut new[..HASH_BYTES])?;
+            if new[..HASH_BYTES] != hasher.hash(&old[..length]) {
+                return Ok(false);
+            }
+        } else {
+            input.read_exact(&mut new[..length])?;
+            // Skipping equal blocks preserves holes.
+            if new[..length] != old[..length] {
+                file.write_all_at(&new[..length], offset)?;
+            }
+        }
+    }
+    Ok(true)
+}
+
+impl Entry {
+    fn kind(&self) -> FileType {
+        FileType::from_raw_mode(self.mode)
+    }
+
+    fn is_file(&self) -> bool {
+        self.kind() == FileType::RegularFile
+    }
+
+    fn set_on(&self, file: &File) -> io::Result<()> {
+        fchown(file, Some(self.owner.0), Some(self.owner.1))?;
+        file.set_permissions(Permissions::from_mode(self.mode & 0o7777))?;
+        let modified = Timestamp::new(self.modified.0, self.modified.1).map_err(|_| Errno::RANGE)?;
+        file.set_modified(modified.into())
+    }
+}
+
+/// GMAC as a universal hash, which is ten times as fast as SHA-256 without SHA instructions. A pod cannot construct a collision, because
+/// it sees neither the random key nor a hash. For the same reason, the nonce can be constant.
+struct Hasher(LessSafeKey);
+
+impl Hasher {
+    fn new(key: &[u8; 16]) -> Self {
+        Self(LessSafeKey::new(UnboundKey::new(&AES_128_GCM, key).expect("the key has 128 bits")))
+    }
+
+    fn hash(&self, block: &[u8]) -> [u8; HASH_BYTES] {
+        let nonce = Nonce::assume_unique_for_key([0; 12]);
+        let tag = self.0.seal_in_place_separate_tag(nonce, Aad::from(block), &mut []);
+        tag.expect("a block is within GCM's limit").as_ref().try_into().expect("the tag has 128 bits")
+    }
+}
+
+/// Lists a volume. Like restic, it omits sockets.
+fn scan(root: &File) -> io::Result<Entries> {
+    let (mut entries, mut pending) = (Entries::new(), BTreeSet::from([".".to_owned()]));
+    let (mut first_links, mut metadata_bytes, mut data_bytes) = (BTreeMap::new(), 0, 0_u64);
+    let mut buffer = vec![0_u8; 2 * XATTR_BYTES_MAX];
+    while let Some(name) = pending.pop_first() {
+        let handle = match resolve(root, &name) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            handle => handle?,
+        };
+        let (metadata, path) = (handle.metadata()?, path_of(&handle));
+        let mut details = format!("{} {:?}", metadata.rdev(), xattrs(&path, &mut buffer)?);
+        match FileType::from_raw_mode(metadata.mode()) {
+            FileType::Socket => continue,
+            FileType::Symlink => details += &format!("{:?}", readlinkat(&handle, c"", Vec::new())?),
+            FileType::Directory => {
+                for child in fs::read_dir(&path)? {
+                    let child =
+                        child?.file_name().into_string().map_err(|_| io::ErrorKind::InvalidFilename)?;
+                    metadata_bytes += ENTRY_BYTES + name.len() + child.len();
+                    ensure(metadata_bytes <= limits::DELTA_METADATA_BYTES_MAX, &name, "too many files")?;
+                    pending.insert(format!("{name}/{child}"));
+                }
+            }
+            _ if metadata.nlink() > 1 => {
+                let first: &String = first_links.entry(metadata.ino()).or_insert_with(|| name.clone());
+                details.push_str(first);
+            }
+            _ => {}
+        }
+        let size = if metadata.is_file() { metadata.len() } else { 0 };
+        metadata_bytes += details.len();
+        data_bytes = data_bytes.saturating_add(size);
+        let fits = metadata_bytes <= limits::DELTA_METADATA_BYTES_MAX
+            && data_bytes <= limits::DELTA_VOLUME_BYTES_MAX;
+        ensure(fits, &name, "the volume is too large")?;
+        let (owner, modified) =
+            ((metadata.uid(), metadata.gid()), (metadata.mtime(), metadata.mtime_nsec() as i32));
+        entries.insert(name, Entry { mode: metadata.mode(), owner, modified, size, details });
+    }
+    Ok(entries)
+}
+
+fn xattrs(path: &Path, buffer: &mut [u8]) -> io::Result<BTreeMap<String, String>> {
+    let (names, value) = buffer.split_at_mut(XATTR_BYTES_MAX);
+    let length = match listxattr(path, &mut *names) {
+        Err(Errno::OPNOTSUPP) => 0,
+        length => length?,
+    };
+    let (mut found, mut total) = (BTreeMap::new(), 0);
+    for name in names[..length].split(|byte| *byte == 0).filter(|name| !name.is_empty()) {
+        let length = getxattr(path, name, &mut *value)?;
+        total += length;
+        if total > XATTR_BYTES_MAX {
+            return Err(io::ErrorKind::FileTooLarge.into());
+        }
+        found.insert(name.escape_ascii().to_string(), value[..length].escape_ascii().to_string());
+    }
+    Ok(found)
+}
+
+/// Returns a handle for an entry of the volume, without following a link or opening a device.
+fn resolve(root: &File, name: &str) -> io::Result<File> {
+    Ok(openat2(root, name, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty(), INSIDE)?.into())
+}
+
+fn open(root: &File, name: &str, is_writable: bool) -> io::Result<File> {
+    let handle = resolve(root, name)?;
+    ensure(handle.metadata()?.is_file(), name, "not a regular file")?;
+    File::options().read(true).write(is_writable).open(path_of(&handle))
+}
+
+/// Creates or removes an entry of the volume. `action` must not follow a link in the last component of its path.
+fn in_parent(root: &File, name: &str, action: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
+    let parts = name.rsplit_once('/').filter(|(_, child)| !matches!(*child, "" | "." | ".."));
+    let (parent, child) = parts.ok_or(io::ErrorKind::InvalidFilename)?;
+    let parent = resolve(root, parent)?;
+    ensure(parent.metadata()?.is_dir(), name, "the parent is not a directory")?;
+    action(&path_of(&parent).join(child))
+}
+
+fn path_of(handle: &File) -> PathBuf {
+    format!("/proc/self/fd/{}", handle.as_raw_fd()).into()
+}
+
+fn version_of(metadata: &Metadata) -> FileVersion {
+    (metadata.ino(), metadata.ctime(), metadata.ctime_nsec())
+}
+
+/// The offset and length of each block of a file.
+fn blocks(size: u64) -> impl Iterator<Item = (u64, usize)> {
+    (0..size)
+        .step_by(BLOCK_BYTES)
+        .map(move |offset| (offset, (size - offset).min(BLOCK_BYTES as u64) as usize))
+}
+
+fn ensure(condition: bool, name: &str, problem: &str) -> io::Result<()> {
+    if condition { Ok(()) } else { Err(io::Error::other(format!("{name:.200}: {problem}"))) }
+}
