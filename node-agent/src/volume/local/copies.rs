@@ -14,7 +14,7 @@ use tracing::info;
 
 use super::{
     Directory, Error,
-    directory::{Record, exists, failed, has_files, remove_file, rename},
+    directory::{Record, exists, failed, has_files, rename},
 };
 use crate::{
     sys::{snapshot, tree},
@@ -121,7 +121,7 @@ impl Directory {
         tree::remove(&clone).map_err(failed("erase", &clone))?;
         rename(&from.live, &to.trashed)?;
         info!(path = %to.trashed.display(), "moved a superseded copy of a volume to the trash");
-        remove_file(&from.record)?;
+        from.remove_record()?;
         if keep { Ok(()) } else { to.write_waited(Duration::ZERO) }
     }
 

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `NAME/` | the data of a volume |
 //! | `.records/NAME` | the cluster and the claim that last mounted it, as JSON |
+//! | `.records/.epoch-NAME` | the epoch in that record, which an older agent drops when it rewrites the record |
 //! | `.staging-*/`, `.staged-*/`, `.clone-NAME/` | temporary copies for restores and backups |
 //! | `.trash/NAME/` | the data of a deleted volume |
 //! | `.trash/.waited-NAME` | a sparse file whose length is the seconds it has spent in the trash; without this file it never expires |
@@ -94,6 +95,7 @@ pub(super) struct Paths {
     pub(super) live: PathBuf,
     pub(super) record: PathBuf,
     pub(super) trashed: PathBuf,
+    epoch: PathBuf,
     waited: PathBuf,
     erasing: PathBuf,
 }
@@ -224,7 +226,7 @@ impl Directory {
             rename(&paths.live, &paths.trashed)?;
             info!(volume = name, "moved a deleted volume to the trash");
         } else if !exists(&paths.trashed)? {
-            return remove_file(&paths.record).map(|()| true);
+            return paths.remove_record().map(|()| true);
         }
         match paths.read_record().filter(|record| record.is_of(cluster, claim_uid)) {
             Some(record) if record.is_ephemeral => paths.condemn()?,
@@ -284,6 +286,7 @@ impl Directory {
             live: self.volumes.join(name),
             record: self.volumes.join(RECORDS).join(name),
             trashed: trash.join(name),
+            epoch: self.volumes.join(RECORDS).join(format!(".epoch-{name}")),
             waited: trash.join(format!(".waited-{name}")),
             erasing: trash.join(format!("{ERASING}{name}")),
         })
@@ -337,14 +340,30 @@ impl Paths {
         let clone = snapshot::clone_path(&self.live);
         tree::remove(&clone).map_err(failed("erase", &clone))?;
         remove_file(&self.waited)?;
-        if exists(&self.live)? { Ok(()) } else { remove_file(&self.record) }
+        if exists(&self.live)? { Ok(()) } else { self.remove_record() }
+    }
+
+    pub(super) fn remove_record(&self) -> Result<(), Error> {
+        remove_file(&self.epoch)?;
+        remove_file(&self.record)
     }
 
     pub(super) fn read_record(&self) -> Option<Record> {
-        serde_json::from_slice(&fs::read(&self.record).ok()?).ok()
+        let mut record: Record = serde_json::from_slice(&fs::read(&self.record).ok()?).ok()?;
+        if record.epoch == 0 {
+            record.epoch =
+                fs::read_to_string(&self.epoch).ok().and_then(|text| text.parse().ok()).unwrap_or(0);
+        }
+        Some(record)
     }
 
     pub(super) fn write_record(&self, record: &Record) -> Result<(), Error> {
+        match record.epoch {
+            0 => remove_file(&self.epoch)?,
+            epoch => {
+                durable_file::write(&self.epoch, epoch.to_string()).map_err(failed("write", &self.epoch))?
+            }
+        }
         let json = serde_json::to_vec(record).expect("all keys are strings");
         durable_file::write(&self.record, json).map_err(failed("write", &self.record))
     }
