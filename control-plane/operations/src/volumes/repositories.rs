@@ -4,7 +4,7 @@ use std::{io, process::Stdio, time::Duration};
 
 use async_trait::async_trait;
 use aws_lc_rs::constant_time::verify_slices_are_equal;
-use client::{clock, volume_backups::Catalog};
+use client::volume_backups::Catalog;
 use serde_json::Value;
 use tokio::io::AsyncReadExt as _;
 
@@ -29,7 +29,7 @@ pub trait Repositories: Send + Sync {
     async fn snapshots(&self, volume: &str) -> Result<Vec<String>, Error>;
     /// Deletes a snapshot, but not its data.
     async fn forget(&self, volume: &str, snapshot: &str) -> Result<(), Error>;
-    /// Removes the locks of dead processes.
+    /// Removes the locks that were stale when the catalog was last written.
     async fn unlock(&self, volume: &str) -> Result<(), Error>;
     /// Deletes the data that no snapshot refers to.
     async fn prune(&self, volume: &str) -> Result<(), Error>;
@@ -67,8 +67,10 @@ impl Repositories for Storage {
     }
 
     async fn unlock(&self, volume: &str) -> Result<(), Error> {
+        // The clock of the location may differ from that of this server.
+        let Some((_, now)) = self.stat(&format!("{volume}/{CATALOG}")).await? else { return Ok(()) };
         for lock in self.list(&format!("{volume}/locks")).await? {
-            if clock::now().as_second() - lock.modified_s > LOCK_SECONDS_MAX {
+            if now - lock.modified_s > LOCK_SECONDS_MAX {
                 self.delete(&format!("{volume}/locks/{}", lock.name)).await?;
             }
         }

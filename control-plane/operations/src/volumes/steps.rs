@@ -135,7 +135,6 @@ impl Shared {
             return self.choose_backup(view, operation).await;
         }
         let catalog = self.catalog(view).await?;
-        self.repositories.unlock(view.name()).await?;
         // Expiring before the backup lets a full location recover (invariant D4).
         if self.expire(view, catalog).await? >= BACKUPS_MAX
             && matches!(operation.trigger, Trigger::Snapshot(_))
@@ -219,6 +218,7 @@ impl Shared {
             catalog.pruned = view.now;
         }
         repositories.set_catalog(&volume, &catalog).await?;
+        repositories.unlock(&volume).await?;
         for id in existing {
             if !pinned.contains(&id) && catalog.backups.iter().all(|backup| backup.snapshot != id) {
                 repositories.forget(&volume, &id).await?;

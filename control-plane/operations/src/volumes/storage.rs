@@ -66,11 +66,17 @@ impl Storage {
 
     /// The size of a file, if it exists.
     pub(super) async fn size(&self, path: &str) -> Result<Option<u64>, Error> {
+        Ok(self.stat(path).await?.map(|(size, _)| size))
+    }
+
+    /// The size of a file and its modification time in seconds, if it exists.
+    pub(super) async fn stat(&self, path: &str) -> Result<Option<(u64, i64)>, Error> {
         Ok(match self.locate(path).await? {
             Place::File(path) => if_exists(tokio::fs::metadata(&path).await)
                 .map_err(failed("inspect", path))?
-                .map(|file| file.len()),
-            Place::Object(store, path) => if_found(store.head(&path).await)?.map(|object| object.size),
+                .map(|file| (file.len(), file.mtime())),
+            Place::Object(store, path) => if_found(store.head(&path).await)?
+                .map(|object| (object.size, object.last_modified.timestamp())),
         })
     }
 

@@ -87,6 +87,21 @@ async fn a_node_can_neither_change_nor_delete_a_backup() {
 }
 
 #[tokio::test]
+async fn locks_expire_by_the_clock_of_the_location() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = Options { location: dir.path().display().to_string(), ..Options::default() };
+    let (storage, repository) = (Storage::new(options, dir.path().to_owned()), dir.path().join("volumes/v"));
+    let [stale, held] = ["0", "1"].map(|digit| repository.join("locks").join(digit.repeat(64)));
+    std::fs::create_dir_all(repository.join("locks")).unwrap();
+    for (path, seconds) in [(&stale, 0), (&held, 3500), (&repository.join("kontiki.json"), 3600)] {
+        let time = std::time::UNIX_EPOCH + std::time::Duration::from_secs(seconds);
+        std::fs::File::create(path).unwrap().set_modified(time).unwrap();
+    }
+    storage.unlock("v").await.unwrap();
+    assert_eq!((stale.exists(), held.exists()), (false, true));
+}
+
+#[tokio::test]
 async fn a_modified_or_copied_catalog_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("backup.key"), Key::generate().to_string()).unwrap();
