@@ -32,7 +32,13 @@ last_backup() {
 # WHAT VALUE [LIMIT]
 figure() {
 	echo "$1: $2${3:+ (limit $3)}" | tee -a "$MACHINES/figures" >&2
-	(($2 <= ${3:-$2})) || missed+=("$1;")
+	(($2 <= ${3:-$2})) || missed+=("$1, at load $(cut -d' ' -f1 /proc/loadavg);")
+}
+
+# COMMAND...: prefixes its output with the time, which shows the duration of each step of an operation.
+timed() {
+	local line
+	"$@" 2>&1 | while read -r line; do echo "$(date -u +%T.%3N) $line"; done >&2
 }
 
 # NAME: s2 has the address 192.168.50.12, and so on.
@@ -90,11 +96,13 @@ ready_replicas() {
 # [EXCLUDED_NODE]
 has_all_replicas() { (($(ready_replicas | grep -vc "^${1:-} ") == 3)); }
 
-# NAME CURL_ARGUMENTS: starts five requests a second, and records when each failed one began.
+# NAME CURL_ARGUMENTS: starts five requests a second, and records when each failed one began, and why it failed.
 start_probe() {
-	local request="curl --silent --fail --max-time 1 --output /dev/null $2"
+	local request="curl --silent --show-error --fail-with-body --max-time 1 --write-out ' connect=%{time_connect} tls=%{time_appconnect}' $2"
 	await "the $1 responds" on client "$request"
-	echo "while sleep 0.2; do (now=\$(date +%s%3N); $request || echo \$now) & done >/shared/failed.$1" >"$MACHINES/shared/probe.$1"
+	echo "while sleep 0.2; do (now=\$(date +%s%3N); out=\$($request 2>&1) || echo \$now \$out) & done >>/shared/failed.$1" \
+		>"$MACHINES/shared/probe.$1"
+	: >"$MACHINES/shared/failed.$1"
 	on client "systemd-run --quiet --unit probe-$1 bash /shared/probe.$1"
 }
 
@@ -108,12 +116,14 @@ cut_and_measure() {
 	start_probe API "--insecure --oauth2-bearer $token -X PATCH -H Content-Type:application/merge-patch+json \
 		-d '{\"data\": {\"n\": \"'\$RANDOM'\"}}' https://$entry:6443/api/v1/namespaces/default/configmaps/probe"
 	began=$(now_ms)
+	say "cutting the power of $1"
 	"$machine" cut "$1"
 	await "the site has all its replicas" has_all_replicas "$1"
 	figure "$2: ms until the Deployment has all its replicas" $(($(now_ms) - began)) 45000
 	on client 'systemctl stop "probe-*"'
 	for probe in API:2000 Service:10000 Ingress:10000; do
-		last=$(sort -n - "$MACHINES/shared/failed.${probe%:*}" <<<"$began" | tail -n 1)
+		last=$(sort -n - "$MACHINES/shared/failed.${probe%:*}" <<<"$began" | tail -n 1 | cut -d' ' -f1)
+		sort -n "$MACHINES/shared/failed.${probe%:*}" | tail -n 8 | awk -v began="$began" '{ $1 = "  at " ($1 - began) " ms:"; print }' >&2
 		figure "$2: ms until the last failed ${probe%:*} request" $((last - began)) "${probe#*:}"
 	done
 }
@@ -125,22 +135,25 @@ stock_restic() {
 	on "$1" "AWS_ACCESS_KEY_ID=kontiki AWS_SECRET_ACCESS_KEY=secret restic --quiet --password-file /shared/password --repo s3:$s3_endpoint/backups/$2 $3"
 }
 
-# The anonymous memory of Kontiki and restic on all machines.
+# The anonymous memory of Kontiki and restic on all machines, followed by restic's share.
 memory_mb() {
 	local file
 	for file in "$MACHINES"/*/pid; do cat "/proc/$(<"$file")"/root/proc/[0-9]*/status 2>/dev/null || true; done |
-		awk '/^Name:/ { counts = /kontiki|restic/ } counts && /^RssAnon:/ { kb += $2 } END { print int(kb / 1024) }'
+		awk '/^Name:/ { counts = /kontiki|restic/; is_restic = /restic/ } counts && /^RssAnon:/ { kb += $2; restic += is_restic * $2 }
+			END { print int(kb / 1024), int(restic / 1024) }'
 }
 
 # COMMAND...: prints its duration in milliseconds, and the peak growth of that memory.
 measure() {
-	local base began sampler status=0
+	local base began peak sampler status=0
 	base=$(memory_mb) began=$(now_ms)
 	while memory_mb; do sleep 0.25; done >"$MACHINES/memory" &
 	sampler=$!
-	"$@" >&2 || status=$?
+	timed "$@" || status=$?
 	kill $sampler
-	echo $(($(now_ms) - began)) $(($(sort -n "$MACHINES/memory" | tail -n 1) - base))
+	peak=$(sort -n "$MACHINES/memory" | tail -n 1)
+	echo $(($(now_ms) - began)) $((${peak% *} - ${base% *}))
+	say "memory grew from ${base% *} to ${peak% *} MB, of which restic used ${peak#* }"
 	return $status
 }
 
@@ -218,10 +231,14 @@ chapter_benchmark() {
 chapter_move() {
 	local began
 	began=$(now_ms)
-	as_operator s2 "sudo kontiki volume move $claim --to s1"
+	timed as_operator s2 "sudo kontiki volume move $claim --to s1"
 	await_writes
 	figure "move: ms in total" $(($(now_ms) - began))
 	figure "move: ms of downtime" "$(downtime_ms "$began")" 15000
+	awk -v since="$began" '$2 > since && $2 - last > 1000 { printf "@%.3f\n@%.3f\n", last / 1000, $2 / 1000 } { last = $2 }' "$MACHINES/shared/rows" |
+		date -u -f - '+%T.%3N a pause in the writes begins or ends'
+	k get events --sort-by .lastTimestamp --output custom-columns=:.lastTimestamp,:.reason,:.message | tail -n 20 || true
+	k logs postgres-0 --tail 10 || true
 	expect "the database's node" s1 holder
 	check_database
 }
@@ -230,8 +247,9 @@ has_backup_since() { (($(last_backup time) > $1)); }
 
 chapter_machine_loss() {
 	local began
+	began=$((EPOCHSECONDS - 1))
 	k annotate --overwrite pvc "${claim#*/}" volumes.kontiki.io/backup-interval=1m
-	await "a scheduled backup exists" has_backup_since "$EPOCHSECONDS"
+	patience=$((2 * patience)) await "a scheduled backup exists" has_backup_since "$began"
 	k annotate pvc "${claim#*/}" volumes.kontiki.io/backup-interval-
 	cut_and_measure s1 "three nodes"
 	accept_loss "$(last_backup time)"
