@@ -211,7 +211,7 @@ pub const DELTA_BYTES_MAX: usize = 1 << 30;
 /// Time between two updates of a volume task's status.
 pub const VOLUME_PROGRESS: Duration = Duration::from_secs(2);
 /// How often a task checks whether pods have released a volume. This adds to the downtime of a move.
-pub const VOLUME_RELEASE_POLL: Duration = Duration::from_millis(200);
+pub const VOLUME_RELEASE_POLL: Duration = Duration::from_millis(100);
 /// How long it waits for that before it fails.
 pub const VOLUME_RELEASE_TIMEOUT: Duration = Duration::from_secs(600);
 /// Longest freeze of a pod for a backup, unless the pod sets its own. It allows for a few gigabytes of changed files.

@@ -186,8 +186,15 @@ impl HttpService for Transport {
         let response = self.0.request(request.map(|body| body.map_err(BoxError::from).boxed_unsync()));
         let exchange = async {
             let (head, body) = response.await?.into_parts();
-            let body = Limited::new(body, self.1).collect().await?.to_bytes();
-            Ok::<_, BoxError>(HttpResponse::from_parts(head, body.into()))
+            // `collect` would hold the body twice.
+            let length = head.headers.get(http::header::CONTENT_LENGTH);
+            let length = length.and_then(|value| value.to_str().ok()?.parse::<usize>().ok()).unwrap_or(0);
+            let mut content = Vec::<u8>::with_capacity(length.min(self.1));
+            let mut body = std::pin::pin!(Limited::new(body, self.1));
+            while let Some(frame) = body.frame().await {
+                content.extend_from_slice(&frame?.into_data().unwrap_or_default());
+            }
+            Ok::<_, BoxError>(HttpResponse::from_parts(head, Bytes::from(content).into()))
         };
         let result =
             tokio::time::timeout(REQUEST_TIMEOUT, exchange).await.unwrap_or_else(|why| Err(why.into()));

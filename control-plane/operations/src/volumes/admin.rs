@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{ClusterAdmin, join};
 
-const POLL: Duration = Duration::from_millis(500);
+const POLL: Duration = Duration::from_millis(200);
 /// The longest wait without progress. It exceeds the controller's limit for stopping pods.
 const STALL_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// How often a request is resubmitted after a conflict with the controller.

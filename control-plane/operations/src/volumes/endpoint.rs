@@ -7,6 +7,7 @@ use std::{ops::Range, sync::Arc, time::Duration};
 use api::{Reason, Status, identity};
 use apiserver::endpoint::{self, Access, Answer, Call, Service};
 use async_trait::async_trait;
+use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
 use client::{
     error::chain,
@@ -16,7 +17,6 @@ use client::{
 };
 use http::{HeaderValue, header};
 use registry::Caller;
-use sha2::{Digest as _, Sha256};
 
 use super::{
     Error, Repositories as _,
@@ -160,7 +160,7 @@ pub(super) async fn execute(
                 require_uninitialized(storage, volume).await?;
             }
             // A file can thus be replaced only with the same content.
-            let digest = tokio::task::spawn_blocking(move || hex(&Sha256::digest(&body))).await;
+            let digest = tokio::task::spawn_blocking(move || hex(digest(&SHA256, &body).as_ref())).await;
             if kind != "config" && digest.map_err(Status::internal)? != id {
                 return Err(Status::bad_request("the name is not the SHA-256 of the content"));
             }
