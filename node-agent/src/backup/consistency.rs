@@ -43,10 +43,10 @@ pub(super) async fn back_up(session: &Session<'_>, mode: Mode) -> Result<String,
         }
     }
     if mode != Mode::Final {
-        let mut warm = warm_up(session, parent.as_ref()).await?;
+        let mut warm = warm_up(session, mode, parent.as_ref()).await?;
         // The longer a pass takes, the more it leaves for the next.
         if warm.time + limits::FREEZE_TIMEOUT < Timestamp::now() {
-            warm = warm_up(session, Some(&warm)).await?;
+            warm = warm_up(session, mode, Some(&warm)).await?;
         }
         if mode == Mode::Live {
             return Ok(warm.id);
@@ -64,11 +64,16 @@ pub(super) async fn back_up(session: &Session<'_>, mode: Mode) -> Result<String,
     writers.quiesce(Box::pin(last_pass)).await
 }
 
-async fn warm_up(session: &Session<'_>, parent: Option<&Snapshot>) -> Result<Snapshot, Error> {
+async fn warm_up(session: &Session<'_>, mode: Mode, parent: Option<&Snapshot>) -> Result<Snapshot, Error> {
     let (path, time) = (&session.transfer.path, Timestamp::now());
     on_files("sync the volume", path, snapshot::sync).await?;
     invalidate(path, parent).await?;
-    let id = session.back_up(path, Pass::WarmUp, parent, time).await?;
+    // A baseline must follow `invalidate`, or the delta would include every file that was modified since `parent`.
+    let id = if mode == Mode::Live {
+        Box::pin(session.back_up_with_baseline(parent, time)).await?
+    } else {
+        session.back_up(path, Pass::WarmUp, parent, time).await?
+    };
     Ok(Snapshot { id, time, tags: Vec::new() })
 }
 

@@ -25,7 +25,7 @@ use std::{
 use aws_lc_rs::aead::{AES_128_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use jiff::Timestamp;
 use rustix::{
-    fs::{FileType, Mode, OFlags, ResolveFlags, getxattr, listxattr, openat2, readlinkat},
+    fs::{FileType, Mode, OFlags, ResolveFlags, getxattr, listxattr, openat2, readlinkat, syncfs},
     io::Errno,
 };
 use serde::{Deserialize, Serialize};
@@ -51,19 +51,21 @@ const INSIDE: ResolveFlags =
 /// The state of a volume before the first pass.
 pub(super) struct Baseline {
     key: [u8; 16],
+    /// Shortly before the volume was read, in seconds since 1970.
+    settled: i64,
     hashes: File,
     files: BTreeMap<String, BaselineFile>,
 }
 
 struct BaselineFile {
-    /// `None` if the file changed so recently that another write might get the same timestamp.
+    /// `None` if an equal version would not prove that the target has the same content.
     version: Option<FileVersion>,
     first_hash: u64,
     hash_count: u64,
 }
 
-/// The inode number and the change time.
-type FileVersion = (u64, i64, i64);
+/// The inode number, the modification time and the change time.
+type FileVersion = (u64, i64, i64, i64);
 /// By path, such as `./a/b`. A directory sorts before its contents.
 type Entries = BTreeMap<String, Entry>;
 
@@ -107,10 +109,35 @@ impl Baseline {
                 output.write_all(&hasher.hash(block))?;
                 count += 1;
             }
-            let version = (metadata.ctime() < settled).then_some(version_of(&metadata));
+            // After a recent write, the next one may change no timestamp.
+            let version = (metadata.mtime() < settled).then_some(version_of(&metadata));
             files.insert(name, BaselineFile { version, first_hash, hash_count: count - first_hash });
         }
-        Ok(Self { key, hashes: output.into_inner()?, files })
+        Ok(Self { key, settled, hashes: output.into_inner()?, files })
+    }
+
+    /// Marks files as changed if a directory above them may have been renamed during the first pass, which then read other files in their
+    /// place. A rename updates the change time of the directory and its parent, but not of its contents.
+    pub(super) fn invalidate_renamed(mut self, path: &Path) -> io::Result<Self> {
+        let (root, settled) = (File::open(path)?, self.settled);
+        let is_settled = |name: &str| {
+            resolve(&root, name)
+                .and_then(|handle| handle.metadata())
+                .is_ok_and(|found| found.ctime() < settled)
+        };
+        let (mut cache, mut bytes) = (BTreeMap::<&str, bool>::new(), 0_u64);
+        for (name, file) in &mut self.files {
+            let ancestors = name.match_indices('/').map(|(end, _)| &name[..end]);
+            let states: Vec<bool> =
+                ancestors.map(|dir| *cache.entry(dir).or_insert_with(|| is_settled(dir))).collect();
+            if states.windows(2).any(|pair| !pair[0] && !pair[1]) && file.version.take().is_some() {
+                // A full pass compares inodes, and need not read these files during the downtime.
+                bytes += file.hash_count * BLOCK_BYTES as u64;
+                ensure(bytes <= limits::DELTA_BYTES_MAX as u64, name, "too much data may have been renamed")?;
+            }
+        }
+        drop(cache);
+        Ok(self)
     }
 
     /// Writes the changes of a volume that is no longer in use to an empty file, and rewinds it.
@@ -151,6 +178,8 @@ impl Baseline {
 /// Applies an untrusted delta to a staged copy, durably. After an error, the content of that copy is arbitrary.
 pub(super) fn apply(path: &Path, delta: File) -> io::Result<()> {
     let (root, mut input, mut line) = (File::open(path)?, BufReader::new(delta), Vec::new());
+    // This thread outlives a canceled task, so a restore of the same directory waits for the lock.
+    root.lock()?;
     input.rewind()?;
     input.by_ref().take(limits::DELTA_METADATA_BYTES_MAX as u64).read_until(b'\n', &mut line)?;
     let Header { key, entries, changed } = serde_json::from_slice(&line)?;
@@ -185,7 +214,8 @@ pub(super) fn apply(path: &Path, delta: File) -> io::Result<()> {
     for name in entries.keys().chain(result.keys()) {
         ensure(entries.get(name) == result.get(name), name, "the metadata differs from the source")?;
     }
-    snapshot::sync(path)
+    // A descriptor that is opened after a write error may not report it.
+    Ok(syncfs(&root)?)
 }
 
 /// Returns whether all blocks that were not sent have the expected hash.
@@ -330,7 +360,7 @@ fn path_of(handle: &File) -> PathBuf {
 }
 
 fn version_of(metadata: &Metadata) -> FileVersion {
-    (metadata.ino(), metadata.ctime(), metadata.ctime_nsec())
+    (metadata.ino(), metadata.mtime(), metadata.ctime(), metadata.ctime_nsec())
 }
 
 /// The offset and length of each block of a file.

@@ -84,7 +84,7 @@ pub struct Restic {
     servers: Arc<dyn Servers>,
     /// The snapshot that each recently restored directory equals.
     restored: Mutex<BTreeMap<PathBuf, String>>,
-    /// The snapshot and the baseline of each directory that is being moved.
+    /// The snapshot ID, which may be abbreviated, and the baseline of each directory that is being moved.
     baselines: Mutex<BTreeMap<PathBuf, (String, Baseline)>>,
 }
 
@@ -138,27 +138,13 @@ impl Engine for Restic {
             session.run("restic init", session.command("init", &transfer.path)?, 0).await?;
         }
         self.baselines.lock().remove(&transfer.path);
-        let baseline = if mode == Mode::Live {
-            let read = self.with_temporary_file("hash the volume", &transfer.path, Baseline::read).await;
-            read.inspect_err(|error| warn!(error = chain(error), "the move will end with a full pass")).ok()
-        } else {
-            None
-        };
         let id = Box::pin(consistency::back_up(&session, mode)).await?;
-        let id = session.full_id(id).await?;
-        if let Some(baseline) = baseline {
-            let mut baselines = self.baselines.lock();
-            if baselines.len() >= limits::DELTA_BASELINES_MAX {
-                baselines.pop_first();
-            }
-            baselines.insert(transfer.path.clone(), (id.clone(), baseline));
-        }
-        Ok(id)
+        session.full_id(id).await
     }
 
     async fn send_delta(&self, transfer: &Transfer, base: &str) -> Result<String, Error> {
         let found = self.baselines.lock().remove(&transfer.path);
-        let (_, baseline) = found.filter(|(id, _)| id == base).ok_or(Error::NoBaseline)?;
+        let (_, baseline) = found.filter(|(id, _)| base.starts_with(id.as_str())).ok_or(Error::NoBaseline)?;
         let (session, began) = (self.open(transfer).await?, Timestamp::now());
         let diff = move |path: &Path, file: File| baseline.diff(path, file);
         let file = self.with_temporary_file("find the changed blocks", &transfer.path, diff).await?;
@@ -192,6 +178,7 @@ impl Engine for Restic {
             return Err(Error::InvalidSnapshot(id.to_owned()));
         }
         let (session, path) = (self.open(transfer).await?, &transfer.path);
+        on_files("wait for a canceled delta", path, |path| File::open(path)?.lock()).await?;
         let previous = self.restored.lock().remove(path);
         let mut is_done = false;
         if session.version >= Version::INCREMENTAL
@@ -298,6 +285,31 @@ impl Session<'_> {
                 .arg(Pass::clone_tag(self.transfer.epoch)),
         };
         self.upload(command, if pass == Pass::WarmUp { INCOMPLETE } else { 0 }).await
+    }
+
+    /// Runs a warm-up pass that can be the base of a delta.
+    pub(super) async fn back_up_with_baseline(
+        &self,
+        parent: Option<&Snapshot>,
+        time: Timestamp,
+    ) -> Result<String, Error> {
+        let path = &self.transfer.path;
+        let mut baseline = self.restic.with_temporary_file("hash the volume", path, Baseline::read).await;
+        let id = self.back_up(path, Pass::WarmUp, parent, time).await?;
+        if let Ok(read) = baseline {
+            baseline = on_files("scan the volume", path, move |path| read.invalidate_renamed(path)).await;
+        }
+        match baseline {
+            Ok(baseline) => {
+                let mut baselines = self.restic.baselines.lock();
+                if baselines.len() >= limits::DELTA_BASELINES_MAX {
+                    baselines.pop_first();
+                }
+                baselines.insert(path.clone(), (id.clone(), baseline));
+            }
+            Err(error) => warn!(error = chain(&error), "cannot prepare the delta of a volume move"),
+        }
+        Ok(id)
     }
 
     async fn full_id(&self, id: String) -> Result<String, Error> {

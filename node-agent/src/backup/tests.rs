@@ -87,6 +87,7 @@ async fn a_delta_contains_only_the_changed_blocks() {
     for binary in binaries() {
         let dir = tempfile::tempdir().unwrap();
         let node = Fixture::new(binary, dir.path());
+        sh(&node.source.path, "truncate -s 100K unchanged; touch -d 2001-01-01 unchanged");
         let base = node.copy(Mode::Live).await;
         sh(
             &node.source.path,
@@ -116,6 +117,18 @@ fn a_delta_fails_unless_the_result_equals_the_source() {
             delta::apply(&dir.path().join("target"), baseline.diff(&source, file()).unwrap()).unwrap_err();
         assert!(error.to_string().contains(expected), "{script}: {error}");
     }
+}
+
+#[test]
+fn a_delta_repairs_a_directory_that_was_swapped_during_the_first_pass() {
+    let dir = tempfile::tempdir().unwrap();
+    let (source, file) = (dir.path().join("source"), || tempfile::tempfile().unwrap());
+    sh(dir.path(), "mkdir source; cd source; mkdir a b; echo a >a/f; echo b >b/f; touch -d 2001-01-01 */f");
+    let baseline = delta::Baseline::read(&source, file()).unwrap();
+    sh(&source, "swap() { mv a c; mv b a; mv c b; }; swap; cp -a . ../target; swap");
+    let changes = baseline.invalidate_renamed(&source).unwrap().diff(&source, file()).unwrap();
+    delta::apply(&dir.path().join("target"), changes).unwrap();
+    assert_eq!(sh(dir.path(), "cat target/a/f target/b/f"), "a\nb\n");
 }
 
 #[test]
