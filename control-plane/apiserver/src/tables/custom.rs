@@ -63,7 +63,8 @@ fn parse(path: &str) -> Option<Vec<Step>> {
     let mut rest = path.trim();
     while !rest.is_empty() {
         if let Some(after) = rest.strip_prefix('.') {
-            let end = after.find(['.', '[']).unwrap_or(after.len());
+            let mut separators = after.match_indices(['.', '[']).map(|(index, _)| index);
+            let end = separators.find(|&index| !after[..index].ends_with('\\')).unwrap_or(after.len());
             if end > 0 {
                 steps.push(Step::Field(after[..end].replace('\\', "")));
             }
@@ -89,7 +90,7 @@ fn bracket(inside: &str) -> Option<Step> {
     if let Ok(index) = inside.parse() {
         return Some(Step::Index(index));
     }
-    Some(Step::Field(inside.trim_matches(['"', '\'']).to_owned()))
+    Some(Step::Field(inside.trim_matches(['"', '\'']).replace('\\', "")))
 }
 
 fn follow<'a>(value: &'a Value, path: &[Step]) -> Vec<&'a Value> {
@@ -185,6 +186,8 @@ mod tests {
         assert_eq!(reach(".spec.list[*].v"), ["1", "2"]);
         assert_eq!(reach(r#".spec.list[?(@.type=="Y")].v"#), ["2"]);
         assert_eq!(reach(".spec['a.b']"), ["1"]);
+        assert_eq!(reach(r".spec.a\.b"), ["1"]);
+        assert_eq!(reach(r".spec['a\.b']"), ["1"]);
         assert!(reach(".spec.none.x").is_empty());
     }
 }
