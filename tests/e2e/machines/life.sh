@@ -1,15 +1,22 @@
 #!/usr/bin/env bash
 # The life of a cluster, on machines with systemd and with the commands of the book. It needs root.
 #
-#   KONTIKI=target/quick/kontiki [CHAPTERS="upgrade rotation"] [KEEP=1] tests/e2e/machines/life.sh
+#   KONTIKI=target/quick/kontiki [PREVIOUS=old/kontiki] [CHAPTERS="upgrade rotation"] [KEEP=1] tests/e2e/machines/life.sh
 #
 # s1, s2 and s3 are servers and nodes, n1 and n2 are nodes, and n2 is behind NAT. workloads.yaml runs on them, with clients that never pause.
 # After each chapter no request has failed, no acknowledged row is lost, no container has restarted, and each server reaches n2.
 # Installation always comes first. KEEP leaves the machines running after a failure.
+#
+# With PREVIOUS, the cluster is installed with that binary, upgraded to KONTIKI, rolled back, and upgraded again.
+# Without it, upgrades use copies of KONTIKI that differ only in their checksum.
 . "$(dirname "$0")/common.sh"
 . "$here/doctor.sh"
 
-chapters=${CHAPTERS-upgrade crashing_upgrade rollback rotation address_change restore doctor uninstall}
+upgrades="upgrade crashing_upgrade rollback"
+[ -z "${PREVIOUS:-}" ] || upgrades="rollback upgrade crashing_upgrade"
+chapters=${CHAPTERS-$upgrades rotation address_change restore doctor uninstall}
+# The binary that new machines install.
+download=/host$(realpath -e "${PREVIOUS:-$KONTIKI}")
 servers=(s1 s2 s3)
 # The destroyed machine that ran a client. Its pod stays in the API for a minute after its Node, as upstream.
 lost=none
@@ -20,7 +27,7 @@ k() { "$machine" run "${server:-${servers[0]}}" setpriv --reuid operator env HOM
 # NAME ADDRESS: a machine to which the operator has downloaded the binary. Once installed, the copy in /usr/local/bin comes first in PATH.
 new_machine() {
 	"$machine" start "$1" "$2"
-	on "$1" "ln -s /host$KONTIKI ~operator/kontiki; ln -s /host$KONTIKI /usr/bin/kontiki"
+	on "$1" "ln -s $download ~operator/kontiki; ln -s $download /usr/bin/kontiki"
 	footprint "$1" >"$MACHINES/$1/footprint"
 }
 
@@ -119,7 +126,7 @@ chapter_install() {
 	containers >"$MACHINES/containers"
 	processes >"$MACHINES/processes"
 	(($(wc -l <"$MACHINES/processes") == 4)) || fail "some of the processes that serve were not found: $(processes)"
-	installed=/host$KONTIKI
+	installed=$download
 }
 
 expect_phase() {
@@ -148,7 +155,7 @@ chapter_upgrade() {
 	book s1 'sudo kontiki upgrade % --dry-run' "$new"
 	expect_binary "$installed"
 	book s1 'sudo kontiki upgrade %' "$new"
-	installed=$new
+	installed=$new download=/host$KONTIKI
 	expect_binary "$installed"
 	book s1 'sudo kontiki upgrade --finalize'
 	expect_phase Finalized
