@@ -156,7 +156,7 @@ for group; do
 		conda_forge kubernetes-client=1.34 kubectl
 		;;
 	test)
-		packages curl e2fsprogs etcd-client git libprotobuf-dev netbase openssl procps protobuf-compiler python3-grpcio python3-protobuf restic wireguard-go wireguard-tools xfsprogs
+		packages curl e2fsprogs etcd-client git libprotobuf-dev minisign netbase openssl procps protobuf-compiler python3-grpcio python3-protobuf restic wireguard-go wireguard-tools xfsprogs
 		conda_forge cargo-nextest=0.9.132 cargo-nextest
 		conda_forge kubernetes-helm=4.2 helm
 		conda_forge restic=0.18 restic
@@ -189,7 +189,8 @@ for group; do
 		conda_forge cargo-deny=0.19 cargo-deny
 		;;
 	book) conda_forge mdbook=0.5 mdbook ;;
-	dist) packages dpkg-dev file rpm ;;
+	container) packages iptables podman runc ;;
+	dist) packages dpkg-dev file jq minisign rpm ;;
 	*) fail "unknown group: $group" ;;
 	esac
 done

@@ -54,6 +54,7 @@ const STEPS: &[(Tier, &str, Step)] = &[
     (Tier::Extended, "extended tests", |summary| nextest::run(WORKSPACE, "extended", summary)),
     (Tier::Extended, "disaster recovery", |summary| nextest::run(WORKSPACE, "recovery", summary)),
     (Tier::Extended, "node differential", |summary| nextest::run(WORKSPACE, "differential", summary)),
+    (Tier::Extended, "container image", |summary| nextest::run(WORKSPACE, "container", summary)),
     (Tier::Extended, "known bugs", |summary| nextest::run(KNOWN_BUGS, "known-bugs", summary)),
     (Tier::Extended, "documentation tests", |_| quick("test", "--doc")),
     (Tier::Extended, "external crate", |_| embedder::run().map(|()| true)),

@@ -37,6 +37,22 @@ fn postgresql_survives_a_move_and_the_loss_of_one_and_of_all_machines() -> anyho
 }
 
 #[test]
+fn the_container_image_runs_a_cluster_that_survives_restarts() -> anyhow::Result<()> {
+    if missing(&[Root, Kubectl, Program("mmdebstrap"), Program("podman")]) {
+        return Ok(());
+    }
+    run(&mut Command::new(source("release/container.sh")))
+}
+
+#[test]
+fn data_directories_of_all_releases_can_be_opened() -> anyhow::Result<()> {
+    if missing(&[Root, Kubectl]) {
+        return Ok(());
+    }
+    run(Command::new(source("release/data-directories.sh")).arg("check"))
+}
+
+#[test]
 fn pods_run_as_on_a_kubelet_with_containerd_and_runc() -> anyhow::Result<()> {
     if missing(&[Root, Program("cc"), Program("kubelet"), Peer("containerd"), Peer("usr/sbin/runc")]) {
         return Ok(());
