@@ -1,11 +1,15 @@
-# Two commands: `make up` and `make test`. `make help` lists the rest.
+# Start with `make up` or `make test`. `make help` lists all targets.
 
 TARGET   := $(abspath $(or $(CARGO_TARGET_DIR),target))
 KONTIKI  := $(TARGET)/quick/kontiki
 DATA_DIR ?= $(CURDIR)/.kontiki
 IMAGES   := $(TARGET)/images
-# The oldest C library that the binaries of `make dist` run with: that of Debian 10 and RHEL 8. Empty for this machine's.
+DIST     := $(TARGET)/dist
+PACKAGE  := $(CURDIR)/bins/xtask/package
+# Minimum glibc version of release binaries (Debian 10, RHEL 8). Leave empty to use the host's.
 GLIBC    ?= 2.28
+# The minisign secret key that signs a release. The default is generated on first use.
+SIGNING_KEY ?= $(TARGET)/development.key
 SUDO     := $(if $(filter 0,$(shell id -u)),,$(shell command -v sudo))
 SETUP    := bins/xtask/setup.sh "$(TARGET)/peers"
 # Links the prebuilt RocksDB. `make dist` compiles it in, because its binaries run on other machines.
@@ -14,26 +18,26 @@ KUBECTL  := $(shell command -v kubectl)
 # The tools that setup.sh installs. Debian keeps ip, nft and mkfs.ext4 in sbin.
 export KONTIKI_PEERS := $(TARGET)/peers/usr/bin
 export PATH := $(KONTIKI_PEERS):$(PATH):/usr/sbin:/sbin
-# The console's pages, which the binary embeds.
+# Web console assets, which are embedded in the binary.
 export KONTIKI_CONSOLE_FILES := $(TARGET)/console
 
-.PHONY: help up down status test check test-all test-extended test-machines soak docs build release dist images console deps
+.PHONY: help up down status test check test-all test-extended test-machines soak docs build release dist dist-build dist-pack dist-image images console deps
 
 help: ## Show this help
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 23
 
-up: build images ## Install what is missing, build, start a cluster on this machine
+up: build images ## Install dependencies, build, and start a local cluster
 	@$(SUDO) "$(KONTIKI)" up --data-dir "$(DATA_DIR)" --image "$(IMAGES)/hello-1.tar" --image "$(IMAGES)/hello-2.tar"
 	@$(if $(SUDO),$(SUDO) chown $$(id -u) "$(DATA_DIR)/kubeconfig" && $(SUDO) chmod 755 "$(DATA_DIR)",true)
 	@[ -n "$(KUBECTL)" ] || echo 'To use kubectl: export PATH=$(KONTIKI_PEERS):$$PATH'
 
-down: ## Stop that cluster and remove what it made on this machine
+down: ## Stop the local cluster and remove its containers, networks and mounts
 	@$(SUDO) "$(KONTIKI)" down --data-dir "$(DATA_DIR)"
 
-status: ## Show that cluster
+status: ## Show the status of the local cluster
 	@$(SUDO) "$(KONTIKI)" status --data-dir "$(DATA_DIR)"
 
-test: console ## Run unit tests, simulations and tests of real clusters
+test: console ## Run unit tests, simulations and end-to-end tests
 	@$(SETUP) test
 	@$(ROCKSDB) cargo xtask verify test
 
@@ -45,20 +49,21 @@ test-all: TIERS := test
 test-all: test-extended ## Run `make test` and `make test-extended`
 
 test-extended: console ## Test with systemd machines, a browser, third-party software and an external crate
-	@$(SETUP) test extended $(if $(findstring $(or $(ONLY),node),node differential),differential)
+	@$(SETUP) test extended $(if $(findstring $(or $(ONLY),node),node differential),differential) \
+		$(if $(findstring $(or $(ONLY),container),container image),container)
 	@$(ROCKSDB) cargo xtask verify $(TIERS) extended $(if $(ONLY),--only "$(ONLY)")
 
-test-machines: release ## Try Debian's kernel (in qemu), firewalls, a balancer and a registry
+test-machines: release ## Test with Debian's kernel (in QEMU), firewalls, a load balancer and a registry
 	@$(SETUP) test extended
 	@$(ROCKSDB) binaries=$$(cargo test --release --no-run --message-format json-render-diagnostics \
 		-p kontiki-runtime -p kontiki-network -p kontiki-node-agent | sed -n 's/.*"executable":"\([^"]*\)".*/\1/p') && \
 		$(SUDO) env CARGO_TARGET_DIR="$(TARGET)" KONTIKI="$(TARGET)/release/kontiki" KONTIKI_PEERS="$(KONTIKI_PEERS)" tests/e2e/machines/emulated.sh $$binaries
 
-soak: console ## Go on testing with other seeds and faults for an hour, or MINUTES=N
+soak: console ## Test with random seeds and faults for an hour, or MINUTES=N
 	@$(SETUP) test extended
 	@$(ROCKSDB) cargo xtask soak $(if $(MINUTES),--minutes $(MINUTES))
 
-docs: build ## Build the book, in target/book
+docs: build ## Build the book in target/book
 	@$(SETUP) book
 	@$(ROCKSDB) cargo xtask docs
 
@@ -68,19 +73,39 @@ build: console ## Build target/quick/kontiki, in which only the request path is 
 release: console ## Build target/release/kontiki, fully optimized
 	@$(ROCKSDB) bins/xtask/build.sh --release -p kontiki-cli
 
-dist: deps ## Make what installs on other machines: archive, Debian package and RPM
+dist: $(SIGNING_KEY) dist-build ## Build the signed archive, packages and SBOM in target/dist
+	@$(MAKE) --no-print-directory dist-pack
+
+# Cargo runs outside the repository, so that .cargo/config.toml does not apply.
+dist-build: deps
 	@$(SETUP) dist book
 	@bins/xtask/console.sh "$(KONTIKI_CONSOLE_FILES)" --required
-	@echo "building (optimised across crates: half an hour or more on two cores)"
+	@mkdir -p "$(DIST)" && "$(PACKAGE)/dependencies.sh" "$(DIST)"
+	@echo "building with link-time optimization, which can take over an hour on two cores"
 	@target=$$(realpath -m "$(TARGET)") && cd / && CARGO_TARGET_DIR="$$target" \
-		"$(CURDIR)/bins/xtask/package/toolchain.sh" "$$target/toolchain" "$(GLIBC)" "$(CURDIR)/bins/xtask/build.sh" \
-		--manifest-path "$(CURDIR)/Cargo.toml" --profile dist -p kontiki-cli -p kontiki-store-bin
-	@KONTIKI="$(TARGET)/dist/kontiki" cargo xtask docs
-	@rm -rf "$(TARGET)/dist/book" && cp -r "$(TARGET)/book" "$(TARGET)/dist/book"
-	@bins/xtask/package/licences.sh >"$(TARGET)/dist/licences"
-	@bins/xtask/package/pack.sh "$(TARGET)/dist" "$(TARGET)/dist"
+		"$(PACKAGE)/toolchain.sh" "$$target/toolchain" "$(GLIBC)" "$(CURDIR)/bins/xtask/build.sh" \
+		--locked --manifest-path "$(CURDIR)/Cargo.toml" --profile dist -p kontiki-cli -p kontiki-store-bin
+	@"$(PACKAGE)/check-linkage.sh" "$(GLIBC)" "$(DIST)/kontiki" "$(DIST)/kontiki-store"
+	@$(ROCKSDB) KONTIKI="$(DIST)/kontiki" cargo xtask docs
+	@rm -rf "$(DIST)/book" && cp -r "$(TARGET)/book" "$(DIST)/book"
 
-images: build ## Assemble the example image in two versions
+# A separate target, so that the signing key can be absent during compilation.
+dist-pack: $(SIGNING_KEY)
+	@"$(PACKAGE)/pack.sh" "$(DIST)" "$(DIST)" "$(SIGNING_KEY)"
+
+dist-image: $(SIGNING_KEY) ## Build the OCI image from the output of `make dist` (requires Podman)
+	@archive=$$(ls "$(DIST)"/kontiki-*-linux-*.tar.gz) && version=$${archive##*/kontiki-} && \
+		image=localhost/kontiki:$${version%-linux-*} && \
+		ENGINE=podman "$(PACKAGE)/container/build.sh" "$$archive" --tag "$$image" $(IMAGE_FLAGS) && \
+		podman save --format oci-archive --output "$${archive%.tar.gz}.oci.tar" "$$image"
+	@"$(PACKAGE)/sign.sh" "$(DIST)" "$(SIGNING_KEY)"
+
+$(TARGET)/development.key:
+	@$(SETUP) dist
+	@minisign -G -W -f -s "$@" -p "$@.pub" >/dev/null
+	@echo "SIGNING_KEY is not set: generated a development key. Its public key is in $@.pub"
+
+images: build ## Build two versions of the example image
 	@mkdir -p "$(IMAGES)"
 	@for v in 1 2; do [ -f "$(IMAGES)/hello-$$v.tar" ] || \
 		"$(KONTIKI)" image build-hello --name docker.io/library/kontiki-hello:$$v --version $$v "$(IMAGES)/hello-$$v.tar"; done
@@ -88,5 +113,5 @@ images: build ## Assemble the example image in two versions
 console: deps
 	@bins/xtask/console.sh "$(KONTIKI_CONSOLE_FILES)"
 
-deps: ## Install what the build needs (Debian, Ubuntu)
+deps: ## Install build dependencies (Debian, Ubuntu)
 	@$(SETUP) build

@@ -16,7 +16,7 @@ jobs:
   verify:
     runs-on: ubuntu-latest
     timeout-minutes: 180
-    # Debian, because the test tools are Debian's. The tests start containers and networks, so they need root and the host's devices.
+    # The test tools are Debian packages. The tests start containers and networks, so they need root and the host's devices.
     # Overlay file systems cannot be stacked on the container's own, so /tmp is a volume.
     container:
       image: rust:1.95-bookworm

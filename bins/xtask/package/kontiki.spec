@@ -1,4 +1,4 @@
-# pack.sh gives the version and the tree of files. The binaries are packed as they are.
+# pack.sh defines the version and the file tree. Post-processing is disabled, because it would invalidate the signature.
 %global __os_install_post %{nil}
 %global debug_package %{nil}
 %global _build_id_links none
@@ -14,8 +14,8 @@ Recommends: restic
 Recommends: ca-certificates
 
 %description
-Server, node agent and the replicated key-value store, which can also take the
-place of etcd. Nothing is started until you run "kontiki install". kubectl is
+Control plane, node agent and a replicated key-value store that can also
+replace etcd. No service starts until you run "kontiki install". kubectl is
 not included: see https://kubernetes.io/docs/tasks/tools/.
 
 %install
@@ -29,16 +29,16 @@ if [ -d /run/systemd/system ]; then
     systemctl try-restart kontiki-store || :
 fi
 if [ -e /etc/kontiki/config.yaml ]; then
-    echo "kontiki.service keeps its own binary. To upgrade the cluster, put the signature in /usr/bin/kontiki.minisig and run on a server: kontiki upgrade /usr/bin/kontiki"
+    echo "kontiki.service still runs the previous binary. To upgrade the cluster, run on a server: kontiki upgrade /usr/bin/kontiki"
 else
-    echo "To make this machine a cluster: sudo kontiki install"
+    echo "To create a cluster on this machine: sudo kontiki install"
     echo "kubectl is not included: https://kubernetes.io/docs/tasks/tools/"
 fi
 
 %preun
 if [ "$1" = 0 ]; then
     systemctl --quiet disable --now kontiki-store || :
-    [ ! -e /etc/kontiki/config.yaml ] || echo "kontiki.service goes on; to remove it: /usr/local/bin/kontiki uninstall"
+    [ ! -e /etc/kontiki/config.yaml ] || echo "kontiki.service is still installed. To remove it: /usr/local/bin/kontiki uninstall"
 fi
 
 %files

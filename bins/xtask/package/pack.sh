@@ -1,24 +1,25 @@
 #!/bin/sh
-# Makes what people install who have no compiler: an archive, a Debian package, an RPM, and their check sums.
+# Creates the signed release artifacts: an archive, a Debian package, an RPM, the SBOM and the install script.
 #
-#   pack.sh PROGRAMS OUT     PROGRAMS is the directory with `kontiki`, `kontiki-store`, `licences` (what licences.sh prints), and
-#                            `book` (the rendered book)
+#   pack.sh BUILD OUT KEY
 #
-# The same programs from the same commit give the same bytes.
+# BUILD contains `kontiki`, `kontiki-store`, the rendered `book` and the output of dependencies.sh. KEY is a minisign
+# secret key file. The same inputs produce identical artifacts.
 set -eu
 export LC_ALL=C
 umask 022
 
-programs=$(cd "$1" && pwd)
+key=$(realpath -e "$3")
+build=$(cd "$1" && pwd)
 mkdir -p "$2"
 out=$(cd "$2" && pwd)
 here=$(cd "$(dirname "$0")" && pwd)
 root=$(cd "$here/../../.." && pwd)
-version=$("$programs/kontiki" version)
+version=$("$build/kontiki" version)
 version=${version#kontiki }
 version=${version%% *}
 architecture=$(uname -m)
-# Every file is as old as the commit; tar, dpkg-deb and rpmbuild are told.
+# tar, dpkg-deb and rpmbuild use the commit time for all timestamps.
 SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git -C "$root" log -1 --format=%ct 2>/dev/null || echo 0)}
 export SOURCE_DATE_EPOCH
 
@@ -26,29 +27,32 @@ name=kontiki-$version-linux-$architecture
 scratch=$(mktemp -d)
 trap 'rm -rf "$scratch"' EXIT
 
-# The directories are those below /usr/local, so that installing is copying.
+# The archive has the layout of /usr/local.
 tree=$scratch/$name
 put() { install -D -m "$1" "$2" "$tree/$3"; }
-for program in kontiki kontiki-store; do
-    put 755 "$programs/$program" "bin/$program"
+for binary in kontiki kontiki-store; do
+    put 755 "$build/$binary" "bin/$binary"
     for shell in bash zsh fish; do
-        "$programs/$program" completion $shell >"$scratch/$program.$shell"
+        "$build/$binary" completion $shell >"$scratch/$binary.$shell"
     done
-    put 644 "$scratch/$program.bash" "share/bash-completion/completions/$program"
-    put 644 "$scratch/$program.zsh" "share/zsh/site-functions/_$program"
-    put 644 "$scratch/$program.fish" "share/fish/vendor_completions.d/$program.fish"
+    put 644 "$scratch/$binary.bash" "share/bash-completion/completions/$binary"
+    put 644 "$scratch/$binary.zsh" "share/zsh/site-functions/_$binary"
+    put 644 "$scratch/$binary.fish" "share/fish/vendor_completions.d/$binary.fish"
 done
+# `kontiki upgrade` reads the signature next to the binary.
+minisign -S -s "$key" -t "$name" -m "$tree/bin/kontiki"
+put 644 "$build/sbom.cdx.json" share/doc/kontiki/sbom.cdx.json
 for unit in "$here"/*.service; do
     put 644 "$unit" "lib/systemd/system/${unit##*/}"
 done
 put 644 "$here/README" share/doc/kontiki/README
 put 644 "$root/LICENSE" share/doc/kontiki/LICENSE
-gzip -9n <"$programs/licences" >"$scratch/licences.gz"
-put 644 "$scratch/licences.gz" share/doc/kontiki/licences.gz
+gzip -9n <"$build/licenses" >"$scratch/licenses.gz"
+put 644 "$scratch/licenses.gz" share/doc/kontiki/licenses.gz
 for example in "$root"/examples/*.yaml; do
     put 644 "$example" "share/doc/kontiki/examples/${example##*/}"
 done
-cp -r --no-preserve=mode "$programs/book" "$tree/share/doc/kontiki/book"
+cp -r --no-preserve=mode "$build/book" "$tree/share/doc/kontiki/book"
 
 debian_package() {
     package=$scratch/debian
@@ -60,18 +64,19 @@ debian_package() {
     install -m 755 "$here"/debian/postinst "$here"/debian/prerm "$here"/debian/postrm "$package/DEBIAN"
     (cd "$package" && find usr -type f | sort | xargs md5sum >DEBIAN/md5sums)
 
-    # Which libraries, and how new they must be, is read from the programs. The tool wants to see a source package.
+    # dpkg-shlibdeps derives the library dependencies from the binaries. It requires a source control file.
     printf 'Source: kontiki\n\nPackage: kontiki\nArchitecture: any\n' >"$package/debian/control"
-    libraries=$(cd "$package" && dpkg-shlibdeps -O usr/bin/* 2>"$scratch/warnings") || { cat "$scratch/warnings" >&2; exit 1; }
+    libraries=$(cd "$package" && dpkg-shlibdeps -O usr/bin/kontiki usr/bin/kontiki-store 2>"$scratch/warnings") || { cat "$scratch/warnings" >&2; exit 1; }
     rm -r "$package/debian"
     libraries=${libraries#shlibs:Depends=}
     sed -e "s/@VERSION@/$version/" -e "s/@ARCHITECTURE@/$(dpkg --print-architecture)/" \
-        -e "s/@LIBRARIES@/${libraries:+$libraries, }/" -e "s/@SIZE@/$(du -sk "$package/usr" | cut -f 1)/" \
+        -e "s/@LIBRARIES@/${libraries:+$libraries, }/" -e "s/@SIZE@/$(du -sk --apparent-size "$package/usr" | cut -f 1)/" \
         "$here/debian/control" >"$package/DEBIAN/control"
-    dpkg-deb --root-owner-group --build "$package" "$out/kontiki_${version}_$(dpkg --print-architecture).deb" >/dev/null
+    # Ubuntu defaults to zstd, which Debian supports only since version 12.
+    dpkg-deb -Zxz --root-owner-group --build "$package" "$out/kontiki_${version}_$(dpkg --print-architecture).deb" >/dev/null
 }
 
-# Gzip, which every version of rpm reads. Which libraries are needed is read from the programs.
+# Uses gzip, which every version of rpm supports.
 rpm_package() {
     rpmbuild -bb "$here/kontiki.spec" --define "kontiki_version $version" --define "kontiki_tree $tree" \
         --define "_topdir $scratch/rpm" --define "_dbpath $scratch/rpm/database" --define "_binary_payload w9.gzdio" \
@@ -80,24 +85,21 @@ rpm_package() {
     mv "$scratch"/rpm/RPMS/*/*.rpm "$out"
 }
 
-rm -f "$out"/kontiki-*-linux-*.tar.gz "$out"/kontiki_*.deb "$out"/kontiki-*.rpm
+rm -f "$out"/kontiki-*-linux-* "$out"/kontiki_*.deb "$out"/kontiki-*.rpm
 if command -v rpmbuild >/dev/null; then
     rpm_package
 else
-    echo "no RPM is made: rpmbuild (package rpm) is missing"
+    echo "skipping the RPM: rpmbuild (package rpm) is missing"
 fi
 if command -v dpkg-deb >/dev/null && command -v dpkg-shlibdeps >/dev/null; then
     debian_package
 else
-    echo "no Debian package is made: dpkg-deb or dpkg-shlibdeps (package dpkg-dev) is missing"
+    echo "skipping the Debian package: dpkg-deb or dpkg-shlibdeps (package dpkg-dev) is missing"
 fi
 
 tar --sort=name --mtime="@$SOURCE_DATE_EPOCH" --owner=0 --group=0 --numeric-owner -C "$scratch" -cf - "$name" |
     gzip -9n >"$out/$name.tar.gz"
 
-cd "$out"
-for file in kontiki-*.tar.gz kontiki_*.deb kontiki-*.rpm; do
-    [ ! -f "$file" ] || sha256sum "$file"
-done >SHA256SUMS
-echo "made in $out:"
-cut -d ' ' -f 3 SHA256SUMS | xargs ls -sh
+install -m 644 "$build/sbom.cdx.json" "$out/$name.cdx.json"
+install -m 755 "$here/install.sh" "$out"
+"$here/sign.sh" "$out" "$key"

@@ -1,12 +1,14 @@
 #!/bin/sh
-# Runs a command with C and C++ compilers that link against an old C library, so that what it builds runs on distributions older than this
-# machine's. They come from conda-forge, once.
+# Runs a command with C and C++ compilers that target an older glibc, so that its output runs on older distributions.
+# The compilers are installed from conda-forge on first use.
 #
-#   toolchain.sh DIRECTORY GLIBC COMMAND...     an empty GLIBC leaves this machine's compilers
+#   toolchain.sh DIRECTORY GLIBC COMMAND...     an empty GLIBC selects the host's compilers
 set -eu
 
 dir=$1/glibc-$2 glibc=$2
 shift 2
+# A development shell sets these to link the prebuilt RocksDB dynamically; see ../rocksdb.sh.
+unset ROCKSDB_LIB_DIR CARGO_BUILD_RUSTFLAGS
 [ -n "$glibc" ] || exec "$@"
 
 machine=$(uname -m)
@@ -16,10 +18,10 @@ tool=$dir/bin/$machine-conda-linux-gnu
 if [ ! -e "$dir/complete" ]; then
     rm -rf "$dir"
     "$(dirname "$0")/../conda.sh" "$dir" "gxx_impl_linux-$platform=13" "sysroot_linux-$platform=$glibc"
-    # Conda's compiler makes every binary search this directory for libraries when it starts.
+    # Remove the rpath that conda's compiler adds to every binary.
     specs=$("$tool-gcc" -print-file-name=specs)
     [ ! -f "$specs" ] || sed -i "s|-rpath $dir/lib||g" "$specs"
-    # The C++ library of an old distribution is too old for RocksDB. The linker finds this directory first, and takes the static one.
+    # Link libstdc++ statically, because RocksDB needs a newer version than old distributions have.
     mkdir "$dir/static"
     cp "$("$tool-g++" -print-file-name=libstdc++.a)" "$dir/static"
     printf '#!/bin/sh\nexec "%s" -L"%s" "$@"\n' "$tool-gcc" "$dir/static" >"$dir/linker"
