@@ -177,3 +177,17 @@ async fn a_node_selector_rejects_only_new_pods() {
         assert_eq!(node.runtime.running().len(), 1);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn failed_stops_are_retried_after_a_delay() {
+    for call in ["stop_container", "stop_sandbox"] {
+        let node = Node::start().await;
+        node.runtime.refuse(call, 5, Error::new(Kind::Failed, "busy"));
+        node.create(json!({"activeDeadlineSeconds": 5, "containers": [{"name": "web", "image": "web:1"}]}))
+            .await;
+        node.wait_until("the first attempt", || node.count(call) > 0).await;
+        let start = tokio::time::Instant::now();
+        node.wait_until("the successful attempt", || node.count(call) > 5).await;
+        assert!(start.elapsed() >= 3 * limits::OBSERVE_RETRY, "{call}: {:?}", start.elapsed());
+    }
+}

@@ -98,6 +98,14 @@ impl Worker {
             Ok((id, _)) => *id,
             Err(e) => e.id(),
         };
+        if let Ok((
+            _,
+            Outcome::StoppedSandbox(_, Err(_)) | Outcome::Killed(Err(_)) | Outcome::Removed(Err(_)),
+        )) = &done
+            && let Some(key) = self.keys.get(&id).cloned()
+        {
+            self.delay_retry(key);
+        }
         if let Some(key) = self.keys.remove(&id)
             && !self.keys.values().any(|k| *k == key)
         {
@@ -151,18 +159,15 @@ impl Worker {
             Outcome::Killed(Ok(())) | Outcome::Removed(Ok(())) => {}
             Outcome::StoppedSandbox(_, Err(e)) => {
                 self.events().warning("FailedKillPod", format!("error killing pod: {e}"));
-                self.pause();
             }
             Outcome::Killed(Err(e)) | Outcome::Removed(Err(e)) => {
                 warn!(pod = spec::full_name(&self.pod), error = %e, "a call to the runtime failed");
-                self.pause();
             }
         }
     }
 
-    /// The runtime failed at something that is planned again at once: do not spin.
-    fn pause(&mut self) {
-        let key = Key::Remove("pause".into());
+    /// Keeps a failed runtime action marked as busy for a while, so that it is not retried in a tight loop.
+    fn delay_retry(&mut self, key: Key) {
         let pause = async {
             tokio::time::sleep(limits::OBSERVE_RETRY).await;
             Outcome::Removed(Ok(()))
