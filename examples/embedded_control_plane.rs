@@ -1,8 +1,8 @@
-//! Embeds a whole control plane without nodes, creates a Deployment with the `kube` crate, and sees the ReplicaSet and
-//! the Pods appear.
+//! Embeds a control plane without nodes, creates a Deployment with the `kube` crate, and waits for its
+//! ReplicaSet and Pods.
 //!
-//! No second process, no global state, ready in well under a second. Run it with
-//! `cargo run --release -p kontiki --example embedded_control_plane`.
+//! The control plane needs no separate process or global state, and is ready in well under a second. Run this
+//! example with `cargo run --release -p kontiki --example embedded_control_plane`.
 
 use std::time::{Duration, Instant};
 

@@ -1,8 +1,9 @@
-//! Embeds a replicated store of three members in one process, and uses its keys, locks, elections and membership.
+//! Embeds a three-member replicated store in one process and demonstrates its key-value, lock, election and
+//! membership APIs.
 //!
-//! In production each member is a process of its own, on a machine of its own; the calls are the same. Run it with
-//! `cargo run --release -p kontiki --example embedded_store`. A service that needs only the store depends on `kontiki-store`, and
-//! imports the same names from there.
+//! In production, each member runs on a separate machine; the calls are the same. Run it with
+//! `cargo run --release -p kontiki --example embedded_store`. A service that needs only the store depends on
+//! `kontiki-store`, and imports the same names from there.
 
 use std::{collections::BTreeMap, net::TcpListener, time::Duration};
 
@@ -67,7 +68,7 @@ async fn main() -> anyhow::Result<()> {
 }
 
 // ANCHOR: start
-/// Three members on loopback, with ports that are free now.
+/// Starts three members on free loopback ports.
 async fn start_members(dir: &std::path::Path) -> anyhow::Result<Vec<Server>> {
     let mut members = BTreeMap::new();
     let mut sockets = Vec::new();

@@ -15,7 +15,7 @@ use kontiki::{
 // ANCHOR: plugin
 struct Cheapest;
 
-/// Cents per hour, from a label of the node.
+/// Reads the node's price, in cents per hour, from its label.
 fn price(node: &Node) -> Option<u8> {
     node.metadata.labels.as_ref()?.get("example.com/price")?.parse().ok()
 }
@@ -50,7 +50,8 @@ async fn main() -> anyhow::Result<()> {
     let cluster = Cluster::builder().control_plane(control_plane).nodes(3).start().await?;
     // ANCHOR_END: start
 
-    // The cheap node is labeled first, so the scheduler never knows only the expensive one. node-1 gets no price.
+    // Label the cheap node first, so the scheduler never sees the expensive node as the only candidate.
+    // node-1 has no price.
     let client = cluster.servers()[0].client();
     for (node, cents) in [("node-2", "10"), ("node-3", "60")] {
         client

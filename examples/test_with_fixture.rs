@@ -1,4 +1,4 @@
-//! A test with a cluster of its own. Run it with `cargo test --release -p kontiki --test test_with_fixture`.
+//! A test that runs its own cluster. Run it with `cargo test --release -p kontiki --test test_with_fixture`.
 
 // ANCHOR: test
 use std::time::Duration;

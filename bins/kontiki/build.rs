@@ -1,6 +1,7 @@
-//! Embeds the console's pages from the directory that `KONTIKI_CONSOLE_FILES` names. Without it the program has no console.
+//! Embeds the console's static files from the directory in `KONTIKI_CONSOLE_FILES`. If that is unset, the
+//! binary has no console.
 //!
-//! `make` builds the pages; this script never runs Node.js.
+//! `make` builds these files; this script never runs Node.js.
 
 use std::{
     env, fs, io,
@@ -20,13 +21,14 @@ fn main() -> io::Result<()> {
     }
     rows.sort();
     let out = env::var_os("OUT_DIR").ok_or_else(|| io::Error::other("cargo sets OUT_DIR"))?;
-    // Cargo's variable PROFILE only tells debug from release. This directory is PROFILE/build/PACKAGE/out.
+    // Cargo's `PROFILE` variable only distinguishes debug from release, so take the profile from `OUT_DIR`,
+    // which is `PROFILE/build/PACKAGE/out`.
     let profile = Path::new(&out).iter().rev().skip_while(|name| *name != "build").nth(1);
     println!("cargo::rustc-env=KONTIKI_PROFILE={}", profile.unwrap_or("unknown".as_ref()).display());
     fs::write(Path::new(&out).join("console.rs"), format!("&[{}]", rows.join(",\n")))
 }
 
-/// Adds a pair of name and contents for each file below a directory.
+/// Appends a `(name, contents)` expression to `rows` for each file under `directory`.
 fn list(directory: &Path, prefix: &str, rows: &mut Vec<String>) -> io::Result<()> {
     for entry in fs::read_dir(directory)? {
         let entry = entry?;

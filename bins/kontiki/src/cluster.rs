@@ -1,4 +1,4 @@
-//! The flags with which a command finds a cluster and a user in a kubeconfig.
+//! Flags that select a kubeconfig and context.
 
 use std::path::PathBuf;
 
@@ -7,10 +7,11 @@ use host::kubeconfig::{self, Api, Error, Kubeconfig};
 
 #[derive(Args, Clone)]
 pub struct Cluster {
-    /// The kubeconfig [default: $KUBECONFIG, else that of the cluster in .kontiki, else ~/.kube/config, else the installed one]
+    /// Path to the kubeconfig [default, in order: $KUBECONFIG, the cluster in .kontiki, ~/.kube/config, the
+    /// installed kubeconfig]
     #[arg(long, value_name = "FILE", global = true)]
     kubeconfig: Option<PathBuf>,
-    /// The context of the kubeconfig [default: the current one]
+    /// Kubeconfig context to use [default: the current context]
     #[arg(long, value_name = "NAME", global = true)]
     context: Option<String>,
 }
@@ -20,12 +21,12 @@ impl Cluster {
         Api::connect(self.chosen()?).await
     }
 
-    /// Whether a flag names a kubeconfig or a context.
+    /// Whether `--kubeconfig` or `--context` was specified.
     pub fn is_named(&self) -> bool {
         self.kubeconfig.is_some() || self.context.is_some()
     }
 
-    /// The kubeconfig, with the chosen context as its current one.
+    /// Loads the kubeconfig and makes the selected context current.
     pub fn chosen(&self) -> Result<Kubeconfig, Error> {
         let mut kubeconfig = kubeconfig::find(self.kubeconfig.as_deref())?;
         kubeconfig.current_context = self.context.clone().or(kubeconfig.current_context);

@@ -11,30 +11,30 @@ use store_ctl::Table;
 /// Build, import and list container images without a registry.
 #[derive(Subcommand)]
 pub enum Image {
-    /// Import an archive (OCI or `docker save`, also gzipped) into every node of this machine
+    /// Import an archive (OCI or `docker save`, optionally gzipped) into every node on this machine
     ///
-    /// The archive is kept in the directory `images`, and imported again whenever a node starts.
+    /// The archive is stored in the `images` directory and imported again whenever a node starts.
     Import {
-        /// The archive
+        /// Path to the archive
         file: PathBuf,
-        /// Directory of a cluster that `up` started [default: the installed node, or .kontiki]
+        /// Directory of a cluster started by `up` [default: the installed node, or .kontiki]
         #[arg(long, value_name = "DIR", env = "KONTIKI_DATA_DIR")]
         data_dir: Option<PathBuf>,
     },
-    /// List the images of every running node of this machine
+    /// List the images of every running node on this machine
     List {
-        /// Directory of a cluster that `up` started [default: the installed node, or .kontiki]
+        /// Directory of a cluster started by `up` [default: the installed node, or .kontiki]
         #[arg(long, value_name = "DIR", env = "KONTIKI_DATA_DIR")]
         data_dir: Option<PathBuf>,
     },
-    /// Assemble the small web-server image of the examples from a static busybox
+    /// Build the web server image used by the examples from a static busybox
     BuildHello {
         /// Where to write the archive
         file: PathBuf,
         /// Name of the image
         #[arg(long, default_value = "docker.io/library/kontiki-hello:1")]
         name: String,
-        /// Version that its web page shows
+        /// Version shown on the image's web page
         #[arg(long, default_value = "1")]
         version: String,
         /// Path of a statically linked busybox

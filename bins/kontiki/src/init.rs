@@ -5,13 +5,13 @@ use std::path::PathBuf;
 use clap::Args;
 use host::config::{Config, Role};
 
-/// Let a server create a new, empty cluster at its next start.
+/// Allow a server to create a new, empty cluster at its next start.
 ///
-/// Run it once before the first `kontiki run` on a machine without systemd, or to start over after all data was lost. The first
-/// `kontiki install` does this by itself.
+/// Run this once before the first `kontiki run` on a machine without systemd, or to start over after all data
+/// was lost. The first `kontiki install` does this automatically.
 #[derive(Args)]
 pub struct Init {
-    /// Data directory of the server [default: that of this machine's configuration]
+    /// Data directory of the server [default: from this machine's configuration]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
 }

@@ -1,5 +1,6 @@
-//! Printing that outlives its reader. These macros replace those of the standard library in all commands, because those panic when the
-//! pipe is closed: `kontiki up | head` must still start its cluster, and an upgrade must not end halfway.
+//! Print macros that tolerate a closed pipe. All commands use them instead of the standard macros, which
+//! panic on a closed pipe. For example, `kontiki up | head` must still start the cluster, and an upgrade must
+//! not abort halfway.
 
 use std::{
     fmt,
@@ -23,7 +24,8 @@ macro_rules! eprintln {
     ($($text:tt)*) => { eprint!("{}\n", format_args!($($text)*)) };
 }
 
-/// Any other failure ends the program: a file that was cut short must not look like a success.
+/// Writes to stdout, ignoring a broken pipe. Any other error exits the process, so that truncated output does
+/// not look like success.
 pub fn to_stdout(text: fmt::Arguments<'_>) {
     if let Err(error) = io::stdout().write_fmt(text)
         && error.kind() != io::ErrorKind::BrokenPipe
@@ -34,6 +36,6 @@ pub fn to_stdout(text: fmt::Arguments<'_>) {
 }
 
 pub fn to_stderr(text: fmt::Arguments<'_>) {
-    // There is nobody left to tell.
+    // There is nowhere to report this error.
     let _ = io::stderr().write_fmt(text);
 }

@@ -7,7 +7,8 @@ use host::upgrade::signature;
 
 /// Create a signing key, and sign binaries for `kontiki upgrade`.
 ///
-/// Run it where you build, and keep the secret key away from the cluster. Keys and signatures are in minisign's format.
+/// Run this on the build machine, and keep the secret key outside the cluster. Keys and signatures use the
+/// minisign format.
 #[derive(Subcommand)]
 pub enum Release {
     /// Create a key pair, and print the public key for `kontiki install --upgrade-key`
@@ -17,9 +18,9 @@ pub enum Release {
     },
     /// Sign a binary
     Sign {
-        /// The binary; the signature is written to BINARY.minisig
+        /// Binary to sign; the signature is written to BINARY.minisig
         binary: PathBuf,
-        /// The secret key
+        /// Secret key file
         #[arg(long, value_name = "FILE")]
         key_file: PathBuf,
     },

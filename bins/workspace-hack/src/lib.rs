@@ -1,1 +1,1 @@
-//! Has no code: its manifest names the features that all packages of the workspace share, see docs/contributing.md.
+//! An empty crate whose manifest unifies dependency features across the workspace; see docs/contributing.md.

@@ -1,4 +1,4 @@
-//! Runs cargo, the same that runs this program.
+//! Runs the cargo binary that built xtask.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -7,24 +7,24 @@ use anyhow::Context;
 
 use crate::console;
 
-/// Runs it, and fails if it does.
+/// Runs cargo. Returns an error if it fails.
 pub fn cargo(arguments: &[&str]) -> anyhow::Result<()> {
     anyhow::ensure!(passes(arguments)?, "cargo {} failed", arguments.join(" "));
     Ok(())
 }
 
-/// Runs it, and says whether it succeeded.
+/// Runs cargo and returns whether it succeeded.
 pub fn passes(arguments: &[&str]) -> anyhow::Result<bool> {
     passes_with(&[], arguments)
 }
 
-/// The same with variables of its environment.
+/// Like [`passes`], with additional environment variables.
 pub fn passes_with(variables: &[(&str, &str)], arguments: &[&str]) -> anyhow::Result<bool> {
     let status = command()?.envs(variables.iter().copied()).args(arguments).status();
     Ok(status.with_context(|| format!("running cargo {}", arguments.join(" ")))?.success())
 }
 
-/// Cargo, with the environment that `make` gives it.
+/// Returns a cargo command with the same environment as under `make`.
 pub fn command() -> anyhow::Result<Command> {
     let mut cargo = Command::new(env!("CARGO"));
     cargo.env(console::VARIABLE, console::directory()?);

@@ -1,40 +1,40 @@
-//! `cargo xtask faults`, `chaos`, `etcd`, `simulate`: programs of the tests that go on for as long as one likes.
+//! `cargo xtask faults`, `chaos`, `etcd` and `simulate`: long-running randomized tests.
 
 use crate::cargo::cargo;
 
-/// Options of the task.
+/// Command-line options of these tasks.
 #[derive(clap::Args)]
 pub struct Options {
-    /// What the program is told, such as --seed 7 or --help.
+    /// Arguments for the test binary, such as --seed 7 or --help.
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     arguments: Vec<String>,
 }
 
-/// A program and what it wants beside itself.
+/// A test binary and the binaries that it needs.
 pub struct Program {
-    /// Its package.
+    /// The package that contains the binary.
     package: &'static str,
-    /// Its name, and its subcommand if it has one.
+    /// The binary's name, followed by an optional subcommand.
     name: &'static str,
-    /// Packages whose programs it starts.
+    /// Packages whose binaries the test starts.
     starts: &'static [&'static str],
 }
 
-/// Random faults in real processes of a store.
+/// Injects random faults into real store processes.
 pub const FAULTS: Program =
     Program { package: "e2e", name: "kontiki-stress faults", starts: &["kontiki-store-bin"] };
-/// Random faults in a whole cluster of real processes.
+/// Injects random faults into a cluster of real processes.
 pub const CHAOS: Program = Program { package: "e2e", name: "kontiki-stress chaos", starts: &["kontiki-cli"] };
-/// The same random calls to our store and to etcd.
+/// Compares the store with etcd on random requests.
 pub const ETCD: Program = Program { package: "e2e", name: "kontiki-stress etcd", starts: &[] };
-/// Clusters in one process, one seed each.
+/// Simulates store clusters in one process, one per seed.
 pub const SIMULATE: Program = Program { package: "simulation-tests", name: "kontiki-simulate", starts: &[] };
-/// The same with servers, nodes and workloads.
+/// Simulates full clusters with servers, nodes and workloads.
 pub const SIMULATE_CLUSTER: Program =
     Program { package: "simulation-tests", name: "kontiki-simulate-cluster", starts: &[] };
 
 impl Options {
-    /// Runs the simulation of the whole cluster if the first argument is `cluster`, and otherwise that of the store.
+    /// Runs the cluster simulation if the first argument is `cluster`, and the store simulation otherwise.
     pub fn simulate(mut self) -> anyhow::Result<()> {
         if self.arguments.first().is_none_or(|first| first != "cluster") {
             return self.run(&SIMULATE);
@@ -43,13 +43,13 @@ impl Options {
         self.run(&SIMULATE_CLUSTER)
     }
 
-    /// Runs a program with what it is told.
+    /// Runs `program` with these arguments.
     pub fn run(&self, program: &Program) -> anyhow::Result<()> {
         run(program, &self.arguments.iter().map(String::as_str).collect::<Vec<_>>())
     }
 }
 
-/// Builds what is tested as users get it, and runs the program.
+/// Builds the binaries under test in release mode and runs `program`.
 pub fn run(program: &Program, arguments: &[&str]) -> anyhow::Result<()> {
     let mut build = vec!["build", "--release", "--bins", "--package", program.package];
     build.extend(program.starts.iter().flat_map(|package| ["--package", package]));

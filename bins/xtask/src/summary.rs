@@ -12,12 +12,13 @@ use crate::machine::is_ci;
 pub struct Summary {
     passed: usize,
     failed: Vec<String>,
-    /// Each test's name, and the reason.
+    /// Maps each skipped test to the reason.
     skipped: BTreeMap<String, String>,
 }
 
 impl Summary {
-    /// Reads nextest's `libtest-json` events, and the lines that `test_support::skip` wrote. To nextest, a test that skips itself has passed.
+    /// Parses nextest's `libtest-json` events and the lines written by `test_support::skip`. Both are needed
+    /// because nextest reports a test that skips itself as passed.
     pub fn from_nextest(events: &str, skips: &str) -> Self {
         let mut summary = Self::default();
         let skips: Vec<_> = skips.lines().filter_map(|line| line.split_once('\t')).collect();
@@ -38,12 +39,12 @@ impl Summary {
         summary
     }
 
-    /// Records that a test did not run because the machine lacks something.
+    /// Records that a test was skipped because of a missing prerequisite.
     pub fn skip(&mut self, name: &str, lacking: &str) {
         self.skipped.insert(name.to_owned(), format!("the machine lacks {lacking}"));
     }
 
-    /// The result of a step whose tool is missing: skipped, or an error in CI.
+    /// Records a step as skipped because its tool is missing. Returns an error in CI instead.
     pub fn skip_for_tool(&mut self, name: &str, tool: &str) -> anyhow::Result<bool> {
         anyhow::ensure!(!is_ci(), "{tool} is missing, and CI=true forbids skipping");
         self.skip(name, tool);

@@ -11,13 +11,13 @@ use crate::machine::find;
 use crate::summary::Summary;
 use crate::{docs, embedder, nextest};
 
-/// Options of the task.
+/// Command-line options of the `verify` task.
 #[derive(clap::Args)]
 pub struct Options {
     /// The tiers to run. Their `make` targets install the tools first.
     #[arg(required = true)]
     tiers: Vec<Tier>,
-    /// Run only the steps whose name contains this.
+    /// Run only the steps whose name contains this string.
     #[arg(long)]
     only: Option<String>,
 }
@@ -28,7 +28,7 @@ enum Tier {
     Test,
     /// Formatting, lints, documentation, licenses and packaging.
     Check,
-    /// Machines with systemd, the browser, third-party software and the external crate.
+    /// Tests that use systemd machines, a browser, third-party software or the embedder crate.
     Extended,
 }
 
@@ -37,7 +37,7 @@ type Step = fn(&mut Summary) -> anyhow::Result<bool>;
 
 /// Every step selects the same packages and features, so that cargo compiles them once.
 const WORKSPACE: &str = "--workspace --features e2e/etcd-client";
-/// Built apart: cargo unifies features, so the binaries that other tests start would contain these bugs.
+/// Built separately: cargo unifies features, so the binaries that other tests start would contain these bugs.
 const KNOWN_BUGS: &str = "--package simulation-tests --features known-bugs";
 
 const STEPS: &[(Tier, &str, Step)] = &[
@@ -60,7 +60,7 @@ const STEPS: &[(Tier, &str, Step)] = &[
     (Tier::Extended, "external crate", |_| embedder::run().map(|()| true)),
 ];
 
-/// Runs the steps, also after one has failed. The last line of output counts the results.
+/// Runs the steps, continuing after failures. The last line of output counts the results.
 pub fn run(options: &Options) -> anyhow::Result<ExitCode> {
     let only = options.only.as_deref().unwrap_or_default();
     let steps = STEPS.iter().filter(|(tier, name, _)| options.tiers.contains(tier) && name.contains(only));
@@ -81,14 +81,15 @@ pub fn run(options: &Options) -> anyhow::Result<ExitCode> {
 /// Runs a cargo command on the whole workspace in the quick profile.
 fn quick(command: &str, arguments: &str) -> anyhow::Result<bool> {
     let line = format!("{command} --quiet --profile quick {WORKSPACE} {arguments}");
-    // The variable would replace the flags with which documentation tests find RocksDB.
+    // Set `RUSTDOCFLAGS` only for `cargo doc`, because it overrides the flags that doctests need to find
+    // RocksDB.
     let variables: &[_] = if command == "doc" { &[("RUSTDOCFLAGS", "-D warnings")] } else { &[] };
     passes_with(variables, &line.split(' ').collect::<Vec<_>>())
 }
 
-/// Whether all that we publish can be packaged. Nothing is compiled.
+/// Checks that all published crates can be packaged, without compiling them.
 fn packages(_: &mut Summary) -> anyhow::Result<bool> {
-    // This also downloads what the rest needs to work offline.
+    // This also downloads the dependencies for the offline command below.
     let output = Command::new(env!("CARGO")).args(["metadata", "--format-version", "1"]).output();
     let output = output.context("running cargo metadata")?;
     ensure!(output.status.success(), "cargo metadata: {}", String::from_utf8_lossy(&output.stderr));
@@ -96,7 +97,7 @@ fn packages(_: &mut Summary) -> anyhow::Result<bool> {
     let members = metadata["workspace_members"].as_array().context("the workspace has no members")?;
     let mut arguments =
         vec!["package", "--workspace", "--no-verify", "--allow-dirty", "--offline", "--quiet"];
-    // Cargo would package these too, and fail at the first that depends on another of them.
+    // Exclude unpublished crates. Cargo would package them too, and fail if one depends on another.
     for package in metadata["packages"].as_array().into_iter().flatten() {
         if members.contains(&package["id"]) && package["publish"].as_array().is_some_and(Vec::is_empty) {
             arguments.extend(["--exclude", package["name"].as_str().context("a package has no name")?]);
@@ -105,13 +106,14 @@ fn packages(_: &mut Summary) -> anyhow::Result<bool> {
     passes(&arguments)
 }
 
-/// Whether the dependencies obey these sections of deny.toml.
+/// Returns whether the dependencies pass the given deny.toml checks.
 fn deny(checks: &[&str], summary: &mut Summary) -> anyhow::Result<bool> {
     let Some(binary) = find("cargo-deny") else { return summary.skip_for_tool(checks[0], "cargo-deny") };
     Ok(Command::new(binary).arg("check").args(checks).status().context("running cargo-deny")?.success())
 }
 
-/// Needs a database from the internet, which even CI may be unable to reach.
+/// Checks for security advisories. The advisory database is downloaded from the internet and may be
+/// unreachable, even in CI.
 fn advisories(summary: &mut Summary) -> anyhow::Result<bool> {
     if let Some(binary) = find("cargo-deny")
         && !Command::new(binary).args(["fetch", "db"]).output()?.status.success()

@@ -1,11 +1,12 @@
-//! Static defaults, as recorded by hand from upstream's behaviour.
+//! Static defaults, recorded by hand from upstream behavior.
 
 use std::collections::BTreeMap;
 
 use anyhow::Context;
 use serde_json::{Map, Value, json};
 
-/// Rules of each (type, field), in order; each is `{"value":…, "when":{field:[…]}, "within":type}`.
+/// Ordered defaulting rules, keyed by (type, field). Each rule has the form
+/// `{"value":…, "when":{field:[…]}, "within":type}`.
 #[derive(Debug, Default)]
 pub struct Defaults {
     rules: BTreeMap<(String, String), Vec<Value>>,
@@ -36,7 +37,7 @@ impl Defaults {
         Ok(defaults)
     }
 
-    /// The rules of a field, as compact JSON; empty when there are none.
+    /// Returns a field's defaulting rules as compact JSON, or an empty string if it has none.
     pub fn of(&self, type_name: &str, field: &str) -> String {
         match self.rules.get(&(type_name.to_owned(), field.to_owned())) {
             Some(rules) => Value::Array(rules.clone()).to_string(),
@@ -44,7 +45,7 @@ impl Defaults {
         }
     }
 
-    /// Every field that has a rule.
+    /// Returns every (type, field) pair that has a defaulting rule.
     pub fn fields(&self) -> impl Iterator<Item = (&str, &str)> {
         self.rules.keys().map(|(type_name, field)| (type_name.as_str(), field.as_str()))
     }

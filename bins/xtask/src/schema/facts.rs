@@ -1,23 +1,23 @@
-//! Facts about fields that OpenAPI does not carry: protobuf numbers, pointers, named types, enums.
+//! Field metadata that OpenAPI omits: protobuf field numbers, pointers, named types and enums.
 
 use std::collections::HashMap;
 
 use anyhow::Context;
 
-/// What is known of one field.
+/// The metadata of one field.
 #[derive(Debug)]
 pub struct Fact<'a> {
-    /// Field numbers, outer message first, joined with dots; or `-`.
+    /// Dot-separated protobuf field numbers, outermost message first, or `-` for none.
     pub proto: &'a str,
-    /// Some of `p`, `e`, `z`; or `-`.
+    /// Any of the flags `p`, `e` and `z`, or `-` for none.
     pub flags: &'a str,
-    /// Its type when that does not follow from its shape; else empty.
+    /// The field's Go type, or empty if the schema implies it.
     pub go_type: &'a str,
-    /// Name of its enum; else empty.
+    /// The name of the field's enum, or empty.
     pub enum_name: &'a str,
 }
 
-/// All facts, by type and field.
+/// Field metadata, indexed by type and field.
 #[derive(Debug, Default)]
 pub struct Facts<'a> {
     types: HashMap<&'a str, HashMap<&'a str, Fact<'a>>>,
@@ -53,7 +53,7 @@ impl<'a> Facts<'a> {
         Ok(facts)
     }
 
-    /// The fact about a field.
+    /// Returns the metadata of a field.
     pub fn field(&self, type_name: &str, field: &str) -> Option<&Fact<'a>> {
         self.types.get(type_name)?.get(field)
     }

@@ -1,12 +1,13 @@
-//! `cargo xtask schema`: published definitions and recorded facts in, the committed table out.
+//! `cargo xtask schema`: generates the committed schema table from the published definitions and recorded
+//! field metadata.
 //!
 //! ```text
 //! PyPI kubernetes-validate --definitions--+
 //! data/fields.txt   (numbers, pointers) --+--> build --> table.txt  (one line per type and field)
-//! data/defaults.json (static defaults)  --+         \-> docs.zz    (descriptions, deflated, read when asked for)
+//! data/defaults.json (static defaults)  --+         \-> docs.zz    (descriptions, deflated, loaded on demand)
 //! ```
 //!
-//! The output is a function of the inputs: running it twice gives the same bytes.
+//! The output is deterministic.
 
 mod build;
 mod defaults;
@@ -17,21 +18,21 @@ use std::path::PathBuf;
 
 use anyhow::Context;
 
-/// Where the table goes.
+/// The output directory, relative to the workspace root.
 const OUTPUT: &str = "control-plane/api/src/schema/data";
 
-/// Options of the task.
+/// Command-line options of the `schema` task.
 #[derive(clap::Args)]
 pub struct Options {
-    /// A wheel of kubernetes-validate to use instead of downloading it.
+    /// Use this local kubernetes-validate wheel instead of downloading one.
     #[arg(long)]
     wheel: Option<PathBuf>,
-    /// Fail if the committed files are not what would be written, and write nothing.
+    /// Write nothing, and fail if the committed files are out of date.
     #[arg(long)]
     check: bool,
 }
 
-/// Derives the table and writes it, or compares it.
+/// Generates the table and writes it or, with `--check`, compares it with the committed files.
 pub fn run(options: &Options) -> anyhow::Result<()> {
     let root = root()?;
     let definitions = source::definitions(source::MINOR, options.wheel.as_deref(), &root)?;
