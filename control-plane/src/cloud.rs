@@ -1,12 +1,12 @@
 //! External cloud providers.
 //!
-//! Whether the controller of a cloud looks after nodes and load balancers.
+//! Selects whether a cloud-controller-manager manages nodes and load balancers.
 
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// As upstream's `--cloud-provider`, which has one value left.
+/// Equivalent of upstream's `--cloud-provider`, whose only remaining value is `external`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum CloudProvider {

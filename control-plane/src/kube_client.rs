@@ -1,8 +1,9 @@
 //! kube-rs clients that reach the API server of this process in memory.
 //!
-//! They speak REST over the HTTP/2 connection that plugins use for gRPC. There is no socket and no TLS, but each request is
-//! authorized, admitted and audited like any other (invariant C1). HTTP/2 has no upgrades, so `exec`, `attach` and `portforward`
-//! need a client made from [`ControlPlane::kubeconfig`].
+//! The clients send REST requests over the HTTP/2 connection that plugins use for gRPC. There is no socket or
+//! TLS, but each request is authorized, admitted and audited as usual (invariant C1). HTTP/2 does not support
+//! connection upgrades, so `exec`, `attach` and `portforward` need a client created from
+//! [`ControlPlane::kubeconfig`].
 
 use api::objects::Fence;
 use client::Context;
@@ -14,7 +15,8 @@ use tower::ServiceExt as _;
 use crate::ControlPlane;
 
 impl ControlPlane {
-    /// A kube-rs client with all rights, connected in memory. It cannot `exec`, `attach` or `portforward`.
+    /// Returns an in-process kube-rs client with full permissions. It cannot `exec`, `attach` or
+    /// `portforward`.
     ///
     /// ```no_run
     /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -28,7 +30,7 @@ impl ControlPlane {
         self.kube_client_as("kubernetes-admin", &["system:masters"])
     }
 
-    /// Like [`ControlPlane::kube_client`], with the rights that RBAC gives to this user and these groups.
+    /// Like [`ControlPlane::kube_client`], with the RBAC permissions of this user and these groups.
     pub fn kube_client_as(&self, user: &str, groups: &[&str]) -> kube::Client {
         let groups = groups.iter().map(|group| (*group).to_owned()).collect();
         let caller = Caller { user: user.to_owned(), groups, ..Caller::default() };
@@ -39,7 +41,7 @@ impl ControlPlane {
 /// Gives a plugin a kube-rs client, so that a controller written with kube-rs runs as a plugin unchanged.
 ///
 /// ```no_run
-/// use kontiki::{Context, KubeContext as _, Plugin, PluginError, Rights};
+/// use kontiki::{Context, KubeContext as _, Plugin, PluginError, Permissions};
 /// use kontiki::k8s_openapi::api::core::v1::ConfigMap;
 ///
 /// # async fn run_my_controller(_: kube::Client) {}
@@ -51,8 +53,8 @@ impl ControlPlane {
 ///         "mine"
 ///     }
 ///
-///     fn rights(&self) -> Rights {
-///         Rights::new().read::<ConfigMap>().write::<ConfigMap>()
+///     fn permissions(&self) -> Permissions {
+///         Permissions::new().read::<ConfigMap>().write::<ConfigMap>()
 ///     }
 ///
 ///     async fn run(&self, context: Context) -> Result<(), PluginError> {
@@ -62,8 +64,8 @@ impl ControlPlane {
 /// }
 /// ```
 pub trait KubeContext {
-    /// A client with the plugin's identity. Its writes carry the fence of this term, so the API server refuses them with a
-    /// conflict once another instance leads (invariant C4).
+    /// Returns a client with the plugin's identity. Its writes carry this term's fencing token, so the API
+    /// server rejects them with a conflict once another instance is the leader (invariant C4).
     fn kube_client(&self) -> Result<kube::Client, NotInProcess>;
 }
 
@@ -87,7 +89,8 @@ pub(crate) fn connect(channel: Channel, field_manager: &str, fence: Option<&Fenc
         headers.insert(header::USER_AGENT, agent);
     }
     if let Some(fence) = fence {
-        // The server refuses a write with an empty fence. Without the header it would accept it.
+        // Fail closed: the server rejects a write with an empty fence, but would accept one without the
+        // header.
         let value = HeaderValue::from_str(&fence.to_header()).unwrap_or(HeaderValue::from_static(""));
         headers.insert(Fence::HEADER, value);
     }

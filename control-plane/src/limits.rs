@@ -1,8 +1,8 @@
-//! Bounds and intervals of a server.
+//! Server limits, timeouts and intervals.
 
 use std::time::Duration;
 
-/// Wait between two tries of a step of the start that needs a leader of the store.
+/// Retry delay for startup steps that require a store leader.
 pub(crate) const START_RETRY: Duration = Duration::from_millis(50);
 
 /// Default start timeout. It exceeds [`CRD_TIMEOUT`], whose error is more specific.
@@ -14,16 +14,17 @@ pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time allowed for aborted tasks to exit. Only a task that blocks its thread needs longer.
 pub(crate) const ABORT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Wait between two looks at a CustomResourceDefinition that is not established yet. Usually the second look finds that it is.
+/// Poll interval while waiting for a CRD to become established. The second poll usually succeeds.
 pub(crate) const CRD_POLL: Duration = Duration::from_millis(5);
-/// Longest time to install one CustomResourceDefinition: enough for several elections and webhook timeouts.
+/// Timeout for installing one CRD: enough for several elections and webhook timeouts.
 pub(crate) const CRD_TIMEOUT: Duration = Duration::from_secs(120);
-/// Most servers of a cluster in one process. More members of a Raft group only make it slower.
+/// Maximum number of servers in an in-process cluster. More Raft members only slow it down.
 pub(crate) const CLUSTER_SERVERS_MAX: usize = 9;
 
-/// Seconds for which the store keeps every revision, size permitting. Retention by resource goes on from there.
-/// Lists are continued for five minutes.
+/// Default history window in seconds. The store retains every revision for this long, size permitting, and
+/// per-resource retention applies after that. The window covers the five minutes for which a paginated list
+/// can be continued.
 pub(crate) const HISTORY_WINDOW_S: u64 = 600;
 
-/// The shortest such window. Watches that were cut off resume within it.
+/// Minimum history window in seconds. Disconnected watches resume within it.
 pub(crate) const HISTORY_WINDOW_S_MIN: u64 = 60;

@@ -1,4 +1,4 @@
-//! Tells the pod network of a node where the other nodes and their pods are.
+//! Configures a node's pod network with the addresses and pod CIDRs of the other nodes.
 
 use std::{path::Path, time::Duration};
 
@@ -17,12 +17,12 @@ use tracing::warn;
 
 use crate::agent::{Error, Options};
 
-/// First wait after routes could not be set; doubles up to [`RESYNC`].
+/// Initial backoff after failing to set routes; doubles up to [`RESYNC`].
 const RETRY_MIN: Duration = Duration::from_millis(200);
-/// How often routes are set although no node has changed: the kernel drops them when an interface goes down.
+/// Route resync interval. The kernel drops routes when an interface goes down.
 const RESYNC: Duration = Duration::from_secs(30);
 
-/// Keeps routes to the pods of the other nodes. Never ends.
+/// Maintains routes to the pods on other nodes. Never returns.
 pub(crate) async fn follow(own: &str, network: &PodNetwork, informers: &Informers) {
     let nodes = Peers::follow(informers);
     let mut changes = nodes.changes();
@@ -49,7 +49,7 @@ pub(crate) async fn follow(own: &str, network: &PodNetwork, informers: &Informer
     }
 }
 
-/// If the node uses WireGuard: makes its key once, and its device. Answers the public key.
+/// If WireGuard is enabled, generates the key if missing, creates the device, and returns the public key.
 pub(crate) async fn start_wireguard(
     options: &Options,
     network: &PodNetwork,
@@ -63,13 +63,14 @@ pub(crate) async fn start_wireguard(
 /// Writes a new private key for WireGuard.
 pub(crate) fn make_key(file: &Path) -> Result<(), crate::FileError> {
     let mut key: [u8; 32] = rand::random();
-    // Clamped as in RFC 7748, which is how the device reports it.
+    // Clamp the key as in RFC 7748, so that it matches the key that the WireGuard device reports.
     key[0] &= 0xf8;
     key[31] = (key[31] & 0x7f) | 0x40;
     write_private(file, STANDARD.encode(key).as_bytes())
 }
 
-/// Keeps the WireGuard key and the label [`BUILT_IN_NETWORK`] on the Node, also when it is recreated. Never ends.
+/// Maintains the WireGuard key and the [`BUILT_IN_NETWORK`] label on the Node, even if it is recreated. Never
+/// returns.
 pub(crate) async fn publish(
     own: &str,
     key: Option<&str>,
@@ -101,7 +102,7 @@ fn public_key(node: &Node) -> Option<&str> {
     node.metadata.annotations.as_ref()?.get(WIREGUARD_PUBLIC_KEY).map(String::as_str)
 }
 
-/// `None` for a node that has no pods to route to.
+/// Converts a Node to a network peer. Returns `None` if the node has no pod network to route to.
 pub(crate) fn peer(node: &Node) -> Option<Peer> {
     let spec = node.spec.as_ref()?;
     let ranges = spec.pod_cidrs.clone().or_else(|| Some(vec![spec.pod_cidr.clone()?]))?;

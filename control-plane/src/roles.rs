@@ -1,4 +1,5 @@
-//! Scheduler and controllers as processes of their own: the same plugins, over TLS instead of an in-memory channel.
+//! The scheduler and controllers as separate processes: the same plugins, over TLS instead of an in-memory
+//! channel.
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
@@ -14,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{Error, built_in};
 
-/// How a plugin in a process of its own reaches the API, and who it is.
+/// Connection and identity options of a standalone scheduler or controller process.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 #[non_exhaustive]
@@ -27,29 +28,32 @@ pub struct Options {
     pub ca: PathBuf,
     /// Client certificate of `system:kube-scheduler` or `system:kube-controller-manager`. No default.
     pub certificate: PathBuf,
-    /// Its key. No default.
+    /// Private key of the client certificate. No default.
     pub key: PathBuf,
-    /// For the scheduler: its profiles and extenders, a `KubeSchedulerConfiguration`.
+    /// Scheduler only: path of a `KubeSchedulerConfiguration` with profiles and extenders.
     pub scheduler_config: Option<PathBuf>,
-    /// For the controllers: with `external`, Services of type `LoadBalancer` without a class are left to the cloud.
+    /// Controllers only: with `external`, Services of type `LoadBalancer` without a class are left to the
+    /// cloud-controller-manager.
     pub cloud_provider: Option<crate::CloudProvider>,
     /// Settings that must be the same in the whole cluster.
     pub cluster: Shared,
 }
 
-/// What every process of a cluster must be told alike.
+/// Settings that must match in all processes of a cluster.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Shared {
     /// Pod CIDRs of the cluster.
     pub cluster_cidr: Cidrs,
-    /// Lease duration in seconds; at least 3. These processes listen nowhere, so only their silence
-    /// tells that they have ended.
+    /// Lease duration in seconds; at least 3. These processes have no listener to probe, so a failure is
+    /// detected only by lease expiry.
     pub leadership_s: u64,
-    /// Node monitor grace period: seconds without a renewal of its Lease after which a node is not ready.
+    /// Node monitor grace period, in seconds. A node that does not renew its Lease for this long is
+    /// considered not ready.
     pub node_grace_s: u64,
-    /// Seconds that a local volume keeps its data after its claim was deleted, so that `kontiki undelete` can bring both back.
+    /// Seconds to keep a local volume's data after its claim is deleted, so that `kontiki undelete` can
+    /// restore the claim and the data.
     pub local_volume_grace_s: u64,
     /// Eviction rates for nodes that are not ready.
     pub node_eviction: controllers::NodeEviction,
@@ -84,7 +88,7 @@ impl Options {
     }
 }
 
-/// Schedules pods while elected, until `stop`.
+/// Runs the scheduler under leader election until `stop` is canceled.
 #[boxed]
 pub async fn scheduler(options: Options, stop: CancellationToken) -> Result<(), Error> {
     let supervisor = options.supervisor(options.connect()?)?;
@@ -94,7 +98,8 @@ pub async fn scheduler(options: Options, stop: CancellationToken) -> Result<(), 
     supervisor.run(stop).await.map_err(Error::options)
 }
 
-/// Runs the controllers while elected, until `stop`. The process impersonates the service account of each.
+/// Runs the controllers under leader election until `stop` is canceled. The process impersonates each
+/// controller's service account.
 #[boxed]
 pub async fn controllers(options: Options, stop: CancellationToken) -> Result<(), Error> {
     let remote = options.connect()?;

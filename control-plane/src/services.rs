@@ -1,32 +1,32 @@
-//! Starts what stands on the API server's [`endpoint`](apiserver::endpoint): history, monitoring and the console. Each is a cargo feature,
-//! and a [`Component`](crate::Component) that can be switched off.
+//! Starts the services built on the API server's [`endpoint`](apiserver::endpoint): history, monitoring and
+//! the console. Each is a cargo feature and a [`Component`](crate::Component) that can be disabled.
 
 use apiserver::endpoint::Access;
 
 use crate::{Error, Options};
 
-/// The parts of a server that is bound and does not answer yet.
+/// The components of a server that is bound but not yet serving.
 pub(crate) struct Wiring<'a> {
     pub(crate) options: &'a Options,
     #[cfg(feature = "console")]
     pub(crate) api: &'a apiserver::Handle,
     pub(crate) access: Access,
-    /// The server's member of the store, unless the store is elsewhere.
+    /// The embedded store member, or `None` with an external store.
     #[cfg(feature = "console")]
     pub(crate) member: Option<store::Handle>,
-    /// The store below the API.
+    /// The store that backs the API.
     #[cfg(feature = "console")]
     pub(crate) kv: std::sync::Arc<dyn store_client::Kv>,
-    /// A task must not end before `tasks.stop`, or the server ends with it.
+    /// The server's tasks. If one exits before `tasks.stop` is canceled, the server stops.
     #[cfg(any(feature = "monitoring", feature = "console"))]
     pub(crate) tasks: &'a mut crate::tasks::Tasks,
     /// Whether the server has no data directory.
     #[cfg(any(feature = "monitoring", feature = "console"))]
     pub(crate) in_memory: bool,
-    /// Whether the embedding program brings the connections, as a simulation does. Such a server opens no socket.
+    /// Whether the embedder supplies the connections, as in a simulation. Such a server opens no sockets.
     #[cfg(any(feature = "monitoring", feature = "console"))]
     pub(crate) is_hosted: bool,
-    /// The measurements of nodes and volumes. They stay empty while monitoring is switched off.
+    /// Node and volume metrics. Empty if monitoring is disabled.
     #[cfg(feature = "monitoring")]
     pub(crate) charts: monitoring::charts::Charts,
 }

@@ -41,13 +41,13 @@ impl fmt::Display for StartStage {
     }
 }
 
-/// The state that outlives a failed start, so that its tasks can be stopped.
+/// State that outlives a failed startup, so that the tasks already spawned can be stopped.
 pub(crate) struct Startup {
     pub(crate) tasks: Tasks,
     pub(crate) progress: Progress,
 }
 
-/// The current stage of one server.
+/// A server's current startup stage.
 #[derive(Clone, Default)]
 pub(crate) struct Progress(Arc<Mutex<StartStage>>);
 
@@ -71,7 +71,7 @@ impl Progress {
     }
 }
 
-/// The time allowed for a start; `None` is unlimited.
+/// The startup timeout. `None` means no limit.
 #[derive(Clone, Copy)]
 pub(crate) struct Timeout(pub(crate) Option<Duration>);
 

@@ -1,4 +1,4 @@
-//! The tasks of a server. If one ends, all do.
+//! A server's tasks. If one exits, all are stopped.
 
 use std::sync::Arc;
 
@@ -16,15 +16,15 @@ use crate::{
 
 const PANICKED: &str = "a task that panicked";
 
-/// Dropping this aborts all tasks, and cancels [`stop`](Self::stop) once they are gone. In that order nothing says goodbye: no leader
-/// releases its Lease, and the others see what they would see of a killed process.
+/// Dropping this aborts all tasks and cancels [`stop`](Self::stop) only after they are gone. This order skips
+/// graceful shutdown: no leader releases its Lease, so peers observe the equivalent of a killed process.
 pub(crate) struct Tasks {
     running: JoinSet<(&'static str, Result<(), Error>)>,
     names: Vec<(&'static str, AbortHandle)>,
-    /// Asks the tasks to stop in order, and ends what they have spawned.
+    /// Signals the tasks, and everything they spawned, to shut down gracefully.
     pub(crate) stop: CancellationToken,
     stop_with_last: Arc<DropGuard>,
-    /// Cancelled when the first task has ended.
+    /// Canceled when the first task exits.
     pub(crate) has_ended: CancellationToken,
 }
 
@@ -41,7 +41,7 @@ impl Tasks {
         }
     }
 
-    /// Runs a task that is to end only after `stop`.
+    /// Spawns a task that is expected to run until `stop` is canceled.
     pub(crate) fn spawn(&mut self, name: &'static str, task: BoxFuture<'static, Result<(), Error>>) {
         let guards = (self.stop_with_last.clone(), self.has_ended.clone().drop_guard());
         let handle = self.running.spawn(async move {
@@ -51,12 +51,12 @@ impl Tasks {
         self.names.push((name, handle));
     }
 
-    /// Stops all tasks in order. Returns the first error.
+    /// Stops all tasks gracefully. Returns the first error.
     pub(crate) async fn shut_down(self) -> Result<(), Error> {
         self.finish(Ok(())).await
     }
 
-    /// Waits for `shutdown` or the end of a task, then stops all in order. Returns the first error.
+    /// Waits for `shutdown` or for a task to exit, then stops all tasks gracefully. Returns the first error.
     pub(crate) async fn run(mut self, shutdown: CancellationToken) -> Result<(), Error> {
         let first = tokio::select! {
             () = shutdown.cancelled() => None,

@@ -1,24 +1,26 @@
-//! The form of bootstrap tokens and of their Secrets. The API server believes them, a controller signs with them, and commands make them.
+//! The format of bootstrap tokens and their Secrets. Shared by the API server's authenticator, the signing
+//! controller and the CLI.
 
-/// Where the Secrets are.
+/// Namespace of bootstrap token Secrets.
 pub const NAMESPACE: &str = "kube-system";
-/// Their type.
+/// The `type` of bootstrap token Secrets.
 pub const SECRET_TYPE: &str = "bootstrap.kubernetes.io/token";
-/// Before the id in their names.
+/// Prefix of a Secret's name, followed by the token ID.
 pub const SECRET_PREFIX: &str = "bootstrap-token-";
-/// Label of a token that is not deleted when it expires, so that it works again after a wrong clock is corrected.
+/// Label that prevents an expired token from being deleted. If the token only appears expired because the
+/// clock is wrong, it works again once the clock is corrected.
 pub const RETAINED: &str = "kontiki.io/retain-expired";
-/// Characters of the public part of a token.
+/// Length of the token ID, which is public.
 pub const ID_CHARS: usize = 6;
-/// Characters of its secret part.
+/// Length of the token secret.
 pub const SECRET_CHARS: usize = 16;
 
-/// Whether a text can be the public part of a token.
+/// Whether `text` is a valid token ID.
 pub fn is_id(text: &str) -> bool {
     fits(text, ID_CHARS)
 }
 
-/// The id and the secret, if the text has the form of a bootstrap token.
+/// Splits a bootstrap token into ID and secret, or returns `None` if it is malformed.
 pub fn split(token: &str) -> Option<(&str, &str)> {
     token.split_once('.').filter(|(id, secret)| is_id(id) && fits(secret, SECRET_CHARS))
 }

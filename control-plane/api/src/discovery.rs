@@ -15,41 +15,41 @@ use std::{
 
 use crate::GroupVersionResource;
 
-/// The answer of [`Objects::discover`](crate::objects::Objects::discover).
+/// The result of [`Objects::discover`](crate::objects::Objects::discover).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Discovery {
-    /// Opaque, like an ETag: it changes whenever the rest does.
+    /// An opaque tag, like an ETag, that changes whenever the other fields change.
     pub tag: String,
     /// Every served version of every resource. A group's preferred version comes first.
     pub resources: Vec<ApiResource>,
-    /// Registered group versions whose resources are unknown. Their objects may well exist.
+    /// Registered group versions for which discovery failed. Their objects may still exist.
     pub failed: Vec<FailedGroup>,
 }
 
-/// One resource in one version.
+/// An API resource at a specific version.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct ApiResource {
     /// Group, version and plural name.
     pub resource: GroupVersionResource,
-    /// The kind of its objects.
+    /// The object kind, such as `Pod`.
     pub kind: String,
-    /// Whether its objects live in namespaces.
+    /// Whether the resource is namespaced.
     pub namespaced: bool,
-    /// Such as `get`, `watch` and `deletecollection`.
+    /// Supported verbs, such as `get`, `watch` and `deletecollection`.
     pub verbs: Vec<String>,
-    /// Such as `status` and `scale`.
+    /// Subresources, such as `status` and `scale`.
     pub subresources: Vec<String>,
     /// Whether this is the storage version of a custom resource, which is read without a conversion webhook.
     pub storage_version: bool,
-    /// Whether a CustomResourceDefinition defines it.
+    /// Whether the resource is defined by a CustomResourceDefinition.
     pub custom: bool,
-    /// Whether an aggregated API server serves it.
+    /// Whether the resource is served by an aggregated API server.
     pub aggregated: bool,
 }
 
-/// A group version whose aggregated API server does not answer.
+/// A group version whose aggregated API server does not respond.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct FailedGroup {
@@ -62,14 +62,15 @@ pub struct FailedGroup {
 }
 
 impl Discovery {
-    /// Computes the tag from the contents.
+    /// Creates a discovery result and computes its tag.
     pub fn new(resources: Vec<ApiResource>, failed: Vec<FailedGroup>) -> Self {
         let mut hasher = DefaultHasher::new();
         (&resources, &failed).hash(&mut hasher);
         Self { tag: format!("{:016x}", hasher.finish()), resources, failed }
     }
 
-    /// Each resource once: in its storage version if that is known and served, else in its most preferred one.
+    /// Returns one version of each resource: the storage version if it is known and served, otherwise the
+    /// most preferred version.
     pub fn preferred(&self) -> impl Iterator<Item = &ApiResource> {
         let mut chosen: Vec<&ApiResource> = Vec::new();
         let mut places = BTreeMap::new();
@@ -84,20 +85,20 @@ impl Discovery {
         chosen.into_iter()
     }
 
-    /// The resource of a kind, in the version that [`preferred`](Self::preferred) chooses.
+    /// Finds the resource for a kind, at the version chosen by [`preferred`](Self::preferred).
     pub fn find_kind(&self, group: &str, kind: &str) -> Option<&ApiResource> {
         let versions = self.resources.iter().filter(|one| one.resource.group == group && one.kind == kind);
         versions.min_by_key(|one| !one.storage_version)
     }
 
-    /// Whether any version of this group could not be discovered.
+    /// Whether discovery failed for any version of this group.
     pub fn has_failed(&self, group: &str) -> bool {
         self.failed.iter().any(|failed| failed.group == group)
     }
 }
 
 impl ApiResource {
-    /// A resource without subresources that the API server serves itself.
+    /// Creates a resource that has no subresources and is served directly by the API server.
     pub fn new(resource: GroupVersionResource, kind: &str, namespaced: bool, verbs: &[&str]) -> Self {
         Self {
             resource,
@@ -116,14 +117,14 @@ impl ApiResource {
         self.verbs.iter().any(|served| served == verb)
     }
 
-    /// The `apiVersion` of its objects, such as `v1` or `apps/v1`.
+    /// Returns the resource's `apiVersion`, such as `v1` or `apps/v1`.
     pub fn api_version(&self) -> String {
         self.resource.api_version()
     }
 }
 
 impl FailedGroup {
-    /// Names a group version and the reason.
+    /// Records a discovery failure for a group version.
     pub fn new(group: &str, version: &str, message: &str) -> Self {
         Self { group: group.to_owned(), version: version.to_owned(), message: message.to_owned() }
     }

@@ -1,10 +1,10 @@
-//! The health that plugins report and the API server serves.
+//! Health status, reported by plugins and exposed by the API server.
 
 /// The result of a health check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Health {
-    /// The component can do its work.
+    /// The component is working.
     Healthy,
-    /// The component cannot do its work, for this reason.
+    /// The component is not working. Contains the reason.
     Unhealthy(String),
 }

@@ -1,6 +1,6 @@
 //! The error type of parsers and validators.
 
-/// Input that failed parsing or validation. The message is for the user, and is often Kubernetes' own.
+/// A parsing or validation error. The message is user-facing and often matches the Kubernetes wording.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Invalid(pub String);

@@ -1,7 +1,8 @@
-//! JSON that does not depend on the features of `serde_json`.
+//! JSON helpers whose output is independent of the enabled `serde_json` features.
 //!
-//! Any crate in a binary can enable `preserve_order`, which keeps keys in insertion order, or `arbitrary_precision`, which
-//! keeps numbers as text. JSON that is stored, hashed or compared as text must be the same with and without them.
+//! Any crate in a binary can enable `preserve_order`, which keeps keys in insertion order, or
+//! `arbitrary_precision`, which keeps numbers as text. JSON that is stored, hashed or compared as text must
+//! be the same with and without them.
 
 use std::sync::LazyLock;
 
@@ -11,7 +12,8 @@ use serde::{
 };
 use serde_json::{Map, Number, Value};
 
-/// With `arbitrary_precision`, a visitor receives a floating-point number as a map with this key and the number's text.
+/// With `arbitrary_precision`, a visitor receives a floating-point number as a map with this key and the
+/// number's text.
 pub(crate) const NUMBER_KEY: &str = "$serde_json::private::Number";
 
 /// Serializes a value with sorted keys and 64-bit numbers, in any format.
@@ -36,7 +38,7 @@ impl Serialize for Canonical<'_> {
     }
 }
 
-/// Returns the compact JSON text of [`Canonical`].
+/// Serializes a value as compact JSON in [`Canonical`] form.
 pub fn canonical(value: &Value) -> String {
     serde_json::to_string(&Canonical(value)).expect("the keys of a value are strings")
 }
@@ -67,7 +69,7 @@ pub fn sorted(map: &Map<String, Value>) -> impl Iterator<Item = (&String, &Value
     entries.chain(reordered)
 }
 
-/// Reads the number that `map` represents, if its first `key` marks it as a number.
+/// Decodes `map` as an `arbitrary_precision` number if `key`, its first key, is the number marker.
 pub(crate) fn number_in<'de, A: MapAccess<'de>>(key: &str, map: &mut A) -> Result<Option<f64>, A::Error> {
     static HAS_ARBITRARY_PRECISION: LazyLock<bool> = LazyLock::new(|| "1e999".parse::<Number>().is_ok());
     if key != NUMBER_KEY || !*HAS_ARBITRARY_PRECISION {

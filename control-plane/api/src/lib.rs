@@ -1,8 +1,8 @@
-//! Vocabulary and contracts of the Kubernetes API; no I/O.
+//! Shared types and interfaces of the Kubernetes API. Performs no I/O.
 //!
-//! Everything above the store speaks in these words: what a resource is called, what an object looks like
-//! ([`meta`]), what went wrong ([`status`]), and how a plugin asks for objects ([`objects`]). The schema
-//! table and the patches that it drives live here too, because they are pure functions of data.
+//! All layers above the store use this crate for resource identifiers, object metadata ([`meta`]), errors
+//! ([`status`]) and the interface through which plugins access objects ([`objects`]). It also contains the
+//! schema table and the patch algorithms, which are pure functions.
 
 pub mod apply;
 pub mod bootstrap_token;
@@ -48,8 +48,8 @@ pub use resource::{GroupResource, GroupVersionKind, GroupVersionResource};
 pub use status::{Reason, Status};
 pub use version::KubernetesVersion;
 
-/// What an IngressClass names as its controller when node agents serve its Ingresses.
+/// The IngressClass controller name for Ingresses served by node agents.
 pub const INGRESS_CONTROLLER: &str = "kontiki.io/ingress";
 
-/// What a GatewayClass names as its controller when node agents serve its Gateways.
+/// The GatewayClass controller name for Gateways served by node agents.
 pub const GATEWAY_CONTROLLER: &str = "kontiki.io/gateway";

@@ -1,29 +1,30 @@
-//! The listeners of a cluster's machines and their default ports.
+//! The network listeners on cluster machines, and their default ports.
 //!
-//! Components take their port from here, and declaring a listener is what reserves it: Services, Gateways and host ports cannot claim
-//! the port, even before the feature is enabled. The service proxy finds reconfigured ports and those of other programs in the kernel.
+//! Components take their default port from here. Declaring a listener reserves its port: Services, Gateways
+//! and host ports cannot claim it, even while the feature is disabled. The service proxy queries the kernel
+//! for non-default ports and for ports used by other processes.
 
-/// A socket that accepts traffic at the addresses of a machine.
+/// A socket that listens on a machine's addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Listener {
     /// `TCP` or `UDP`.
     pub protocol: &'static str,
     /// The default port.
     pub port: u16,
-    /// Where it runs.
+    /// The machines on which it listens.
     pub scope: Scope,
-    /// Its name in messages.
+    /// The description used in messages.
     pub purpose: &'static str,
 }
 
-/// The machines that have a listener.
+/// The machines on which a listener runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
     /// Every node.
     Nodes,
     /// Every server.
     Servers,
-    /// It belongs to the operating system, and a machine may not have it.
+    /// An operating system service, which may be absent on some machines.
     Host,
 }
 
@@ -53,7 +54,7 @@ listeners! {
     CLUSTER_SET: "UDP", 51_823, Nodes, "the cluster set";
 }
 
-/// The listener that has this port by default.
+/// Finds a listener by protocol and default port.
 pub fn find(protocol: &str, port: i32) -> Option<&'static Listener> {
     ALL.iter().find(|listener| listener.protocol == protocol && i32::from(listener.port) == port)
 }

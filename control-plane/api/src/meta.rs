@@ -1,4 +1,4 @@
-//! Object metadata, read from the dynamic tree without decoding the rest.
+//! Accessors that read object metadata from a JSON value without decoding the rest of the object.
 
 use serde_json::{Value, json};
 
@@ -29,17 +29,17 @@ pub fn generation(object: &Value) -> i64 {
     object.at("/metadata/generation").and_then(Value::as_i64).unwrap_or(0)
 }
 
-/// One label, if set.
+/// Returns the value of the label `key`, if set.
 pub fn label<'a>(object: &'a Value, key: &str) -> Option<&'a str> {
     object.get("metadata")?.get("labels")?.get(key)?.as_str()
 }
 
-/// One annotation, if set.
+/// Returns the value of the annotation `key`, if set.
 pub fn annotation<'a>(object: &'a Value, key: &str) -> Option<&'a str> {
     object.get("metadata")?.get("annotations")?.get(key)?.as_str()
 }
 
-/// Whether deletion has begun.
+/// Whether `metadata.deletionTimestamp` is set.
 pub fn is_terminating(object: &Value) -> bool {
     object.at("/metadata/deletionTimestamp").is_some_and(|v| !v.is_null())
 }
@@ -54,7 +54,7 @@ pub fn finalizers(object: &Value) -> impl Iterator<Item = &str> {
         .filter_map(Value::as_str)
 }
 
-/// The `PartialObjectMetadata` of an object, for who wants no more. `meta_version` is that of `meta.k8s.io`.
+/// Converts an object to `PartialObjectMetadata`. `meta_version` is the `meta.k8s.io` API version.
 pub fn partial_object(object: &Value, meta_version: &str) -> Value {
     json!({
         "kind": "PartialObjectMetadata",

@@ -1,7 +1,7 @@
-//! The contract between plugins and the API: the verbs on encoded objects.
+//! The interface between plugins and the API server: API verbs on encoded objects.
 //!
-//! [`Objects`] is implemented by the gRPC client (control-plane/client), which is all a plugin ever sees, and
-//! by an in-memory fake for tests. Bodies are JSON. Failures are [`Status`].
+//! [`Objects`] is implemented by the gRPC client that plugins use (control-plane/client) and by an in-memory
+//! fake for tests. Bodies are JSON, and errors are [`Status`] values.
 
 use std::{pin::Pin, sync::Arc};
 
@@ -11,7 +11,7 @@ use futures::Stream;
 
 use crate::{discovery::Discovery, resource::GroupVersionResource, status::Status};
 
-/// Which objects: a resource and, for namespaced ones, a namespace. An empty namespace means all of them.
+/// Identifies a collection by resource and namespace. An empty namespace means all namespaces.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Scope {
     /// The resource.
@@ -20,43 +20,43 @@ pub struct Scope {
     pub namespace: String,
 }
 
-/// Which object.
+/// Identifies an object or one of its subresources.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Target {
-    /// Where.
+    /// The resource and namespace.
     pub scope: Scope,
-    /// Its name; empty in a create that generates one or takes it from the body.
+    /// The object name. Empty for a create that generates the name or takes it from the body.
     pub name: String,
-    /// `status`, `scale`, `binding`, ... or empty.
+    /// The subresource, such as `status`, `scale` or `binding`. Empty for the main resource.
     pub subresource: String,
 }
 
 impl Target {
-    /// The object itself.
+    /// Targets an object, without a subresource.
     pub fn new(resource: GroupVersionResource, namespace: &str, name: &str) -> Self {
         let scope = Scope { resource, namespace: namespace.into() };
         Self { scope, name: name.into(), subresource: String::new() }
     }
 
-    /// One of its subresources.
+    /// Targets a subresource of the object.
     pub fn subresource(mut self, subresource: &str) -> Self {
         self.subresource = subresource.into();
         self
     }
 }
 
-/// Selectors and position of a list.
+/// Options for a list request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ListOptions {
-    /// As in `kubectl -l`.
+    /// A label selector, as in `kubectl -l`.
     pub label_selector: String,
-    /// As in `kubectl --field-selector`.
+    /// A field selector, as in `kubectl --field-selector`.
     pub field_selector: String,
-    /// At most this many; 0 for all.
+    /// Maximum number of items, or 0 for no limit.
     pub limit: u32,
-    /// Where the last page ended.
+    /// The continue token from the previous page.
     pub continue_token: String,
-    /// Empty for the newest (consistent), `"0"` for any.
+    /// Empty for a consistent read, or `"0"` for any resource version.
     pub resource_version: String,
     /// Only the metadata is needed, so the server may send `PartialObjectMetadata`.
     pub metadata_only: bool,
@@ -65,54 +65,55 @@ pub struct ListOptions {
 /// One page of a list.
 #[derive(Clone, Debug, Default)]
 pub struct List {
-    /// To watch from.
+    /// The list's resource version, from which a watch can start.
     pub resource_version: String,
-    /// Where the next page begins; empty at the end.
+    /// The token for the next page, or empty on the last page.
     pub continue_token: String,
     /// The objects, encoded.
     pub items: Vec<Bytes>,
 }
 
-/// Selectors and position of a watch.
+/// Options for a watch request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WatchOptions {
-    /// As in `kubectl -l`.
+    /// A label selector, as in `kubectl -l`.
     pub label_selector: String,
-    /// As in `kubectl --field-selector`.
+    /// A field selector, as in `kubectl --field-selector`.
     pub field_selector: String,
-    /// Deliver what happened after this; empty or `"0"` begins with the present objects.
+    /// Deliver events after this resource version. If empty or `"0"`, the watch starts with the existing
+    /// objects.
     pub resource_version: String,
     /// Send bookmarks.
     pub bookmarks: bool,
-    /// Send the present objects first, then [`WatchEvent::Bookmark`] with `initial_events_end`.
+    /// Send the existing objects first, then [`WatchEvent::Bookmark`] with `initial_events_end`.
     pub send_initial_events: bool,
     /// Only the metadata is needed, so the server may send `PartialObjectMetadata`.
     pub metadata_only: bool,
 }
 
-/// One event of a watch.
+/// An event delivered by a watch.
 #[derive(Clone, Debug)]
 pub enum WatchEvent {
-    /// Appeared, or began to match the selectors.
+    /// The object was created or started matching the selectors.
     Added(Bytes),
-    /// Changed.
+    /// The object was modified.
     Modified(Bytes),
-    /// Went away, or ceased to match the selectors. The object is the last one that matched.
+    /// The object was deleted or stopped matching the selectors. Contains its last matching state.
     Deleted(Bytes),
-    /// Everything up to this resource version has been delivered.
+    /// All events up to this resource version have been delivered.
     Bookmark {
         /// The resource version.
         resource_version: String,
-        /// The objects that existed at the start are complete.
+        /// Whether this bookmark marks the end of the initial events.
         initial_events_end: bool,
     },
 }
 
-/// The stream of a watch; ends after an `Err`. `Expired` and `Gone` mean: list again.
+/// A stream of watch events that ends after an `Err`. After `Expired` or `Gone`, the client must relist.
 pub type WatchStream = Pin<Box<dyn Stream<Item = Result<WatchEvent, Status>> + Send>>;
 
-/// The fence of an elected writer: a write is refused with `Conflict` unless the Lease object `name` in
-/// `namespace` still has this holder and this `leaseTransitions` (invariant C4).
+/// A leader's fencing token. A write fails with `Conflict` unless the Lease `name` in `namespace` still has
+/// this holder and this `leaseTransitions` value (invariant C4).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fence {
     /// Namespace of the Lease.
@@ -126,15 +127,16 @@ pub struct Fence {
 }
 
 impl Fence {
-    /// The header that carries the fence of a REST request.
+    /// The HTTP header that carries the fencing token in a REST request.
     pub const HEADER: &str = "kontiki-fence";
 
-    /// The value of [`Fence::HEADER`]: `NAMESPACE/NAME/TRANSITIONS/HOLDER`. The holder is last because it may contain slashes.
+    /// The value of [`Fence::HEADER`]: `NAMESPACE/NAME/TRANSITIONS/HOLDER`. The holder is last because it may
+    /// contain slashes.
     pub fn to_header(&self) -> String {
         format!("{}/{}/{}/{}", self.namespace, self.name, self.transitions, self.holder)
     }
 
-    /// Reads what [`Fence::to_header`] wrote.
+    /// Parses the output of [`Fence::to_header`], or returns `None` if it is malformed.
     pub fn from_header(value: &[u8]) -> Option<Self> {
         let mut parts = std::str::from_utf8(value).ok()?.splitn(4, '/');
         let (namespace, name) = (parts.next()?.to_owned(), parts.next()?.to_owned());
@@ -143,23 +145,23 @@ impl Fence {
     }
 }
 
-/// Options of every write.
+/// Options common to all writes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WriteOptions {
-    /// Go through all rules but do not store.
+    /// Run admission and validation without persisting the result.
     pub dry_run: bool,
-    /// Who owns the fields written.
+    /// The manager that owns the written fields.
     pub field_manager: String,
-    /// Refuse unless leadership still holds.
+    /// Reject the write unless the caller is still the leader.
     pub fence: Option<Fence>,
 }
 
-/// How a patch is written down.
+/// The format of a patch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PatchType {
-    /// RFC 6902.
+    /// JSON Patch (RFC 6902).
     Json,
-    /// RFC 7396.
+    /// JSON Merge Patch (RFC 7396).
     Merge,
     /// Kubernetes strategic merge.
     Strategic,
@@ -170,7 +172,7 @@ pub enum PatchType {
     },
 }
 
-/// One write of a batch.
+/// A single write operation in a batch.
 #[derive(Clone, Debug)]
 pub enum Write {
     /// See [`Objects::create`].
@@ -183,30 +185,32 @@ pub enum Write {
     Delete(Target, Bytes),
 }
 
-/// The verbs of the API for plugins. Reads without a resource version are consistent.
+/// The API verbs available to plugins. Reads without a resource version are consistent.
 #[async_trait]
 pub trait Objects: Send + Sync + 'static {
     /// All served resources, and the groups that could not be discovered.
     ///
-    /// It is cheap to poll: compare [`Discovery::tag`]. A server that predates this call answers `MethodNotAllowed`.
+    /// Polling is cheap: compare [`Discovery::tag`] to detect changes. A server that predates this call
+    /// returns `MethodNotAllowed`.
     async fn discover(&self) -> Result<Arc<Discovery>, Status>;
 
     /// Reads one object, or one of its subresources.
     async fn get(&self, target: &Target) -> Result<Bytes, Status>;
 
-    /// GET of a path with its query, for what is not stored: metrics, and whatever extension servers serve.
+    /// Sends a GET request for a path and query. Used for data outside the store, such as metrics and
+    /// aggregated APIs.
     async fn read(&self, path: &str) -> Result<Bytes, Status>;
 
-    /// Reads many; one consistent page.
+    /// Lists one consistent page of objects.
     async fn list(&self, scope: &Scope, options: &ListOptions) -> Result<List, Status>;
 
-    /// Watches many.
+    /// Watches a collection.
     async fn watch(&self, scope: &Scope, options: &WatchOptions) -> Result<WatchStream, Status>;
 
     /// Creates an object, or posts to a subresource (binding, eviction, token).
     async fn create(&self, target: &Target, body: Bytes, options: &WriteOptions) -> Result<Bytes, Status>;
 
-    /// Replaces an object or a subresource. Honours `metadata.resourceVersion` and `metadata.uid` in the body.
+    /// Replaces an object or a subresource. Honors `metadata.resourceVersion` and `metadata.uid` in the body.
     async fn update(&self, target: &Target, body: Bytes, options: &WriteOptions) -> Result<Bytes, Status>;
 
     /// Patches an object or a subresource.
@@ -218,10 +222,10 @@ pub trait Objects: Send + Sync + 'static {
         options: &WriteOptions,
     ) -> Result<Bytes, Status>;
 
-    /// Deletes an object; `body` is `DeleteOptions` as JSON, or empty. Answers the object or a `Status`.
+    /// Deletes an object. `body` is `DeleteOptions` as JSON, or empty. Returns the object or a `Status`.
     async fn delete(&self, target: &Target, body: Bytes, options: &WriteOptions) -> Result<Bytes, Status>;
 
-    /// Deletes everything that matches.
+    /// Deletes all objects that match the selectors.
     async fn delete_collection(
         &self,
         scope: &Scope,
@@ -230,7 +234,7 @@ pub trait Objects: Send + Sync + 'static {
         options: &WriteOptions,
     ) -> Result<(), Status>;
 
-    /// Performs many writes in one call; each has its own outcome, in order.
+    /// Performs several writes in one call and returns one result per write, in order.
     async fn batch(
         &self,
         writes: Vec<Write>,

@@ -1,8 +1,9 @@
 //! PEM (RFC 7468).
 //!
-//! PEM parsers disagree on where a block begins and ends, so one text can hold different certificates for two of them. Kontiki uses
-//! only the parser of rustls (invariant C6). Check the DER that it returns, and store or pass on that DER, encoded again, instead of the
-//! original text. Where the original must be stored, as in an API object, [`strict`] refuses ambiguous text.
+//! PEM parsers disagree on block boundaries, so two parsers can find different certificates in the same
+//! input. Kontiki uses only the rustls parser (invariant C6). Validate the DER that it returns, and store or
+//! forward that DER re-encoded instead of the original input. Where the original must be stored, as in an API
+//! object, [`strict`] rejects ambiguous input.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use rustls_pki_types::{
@@ -10,10 +11,10 @@ use rustls_pki_types::{
     pem::{PemObject as _, SectionKind},
 };
 
-/// Characters in a line.
+/// Length of a PEM line, in characters.
 const LINE: usize = 64;
 
-/// Why [`strict`] refuses a text.
+/// An error returned by [`strict`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// A block has an unexpected label.
@@ -21,7 +22,7 @@ pub enum Error {
     Label {
         /// The position of the block.
         index: usize,
-        /// Its label.
+        /// The block's label.
         label: String,
     },
     /// A block cannot be decoded, or another parser could decode it differently.
@@ -29,17 +30,17 @@ pub enum Error {
     Malformed,
 }
 
-/// The certificates of a text in DER, up to the first malformed block.
+/// Decodes the certificates in `pem` to DER, stopping at the first malformed block.
 pub fn certificates(pem: &(impl AsRef<[u8]> + ?Sized)) -> impl Iterator<Item = CertificateDer<'static>> {
     CertificateDer::pem_slice_iter(pem.as_ref()).map_while(Result::ok)
 }
 
-/// The certificates of a text, each encoded again as one block.
+/// Returns each certificate in `pem` as a re-encoded PEM block.
 pub fn certificate_blocks(pem: &str) -> impl Iterator<Item = String> {
     certificates(pem).map(|der| encode("CERTIFICATE", &der))
 }
 
-/// The private keys of a text, each encoded again as one block.
+/// Returns each private key in `pem` as a re-encoded PEM block.
 pub fn key_blocks(pem: &str) -> impl Iterator<Item = String> {
     PrivateKeyDer::pem_slice_iter(pem.as_bytes()).map_while(Result::ok).map(|key| {
         let label = match key {
@@ -51,7 +52,8 @@ pub fn key_blocks(pem: &str) -> impl Iterator<Item = String> {
     })
 }
 
-/// Decodes a text that other software reads too. Every block must have this label, and its markers must be on lines of their own.
+/// Decodes PEM data that other software also parses. Every block must have `label`, and each marker must be
+/// on its own line.
 pub fn strict(pem: &[u8], label: &str) -> Result<Vec<Vec<u8>>, Error> {
     let text = String::from_utf8_lossy(pem);
     for (index, rest) in text.split("-----BEGIN ").skip(1).enumerate() {

@@ -1,6 +1,6 @@
 //! Percent-encoding (RFC 3986).
 
-/// Encodes a path segment or query value: only unreserved characters are kept.
+/// Percent-encodes all but the unreserved characters in a path segment or query value.
 pub fn encode(text: &str) -> String {
     encode_except(text, |byte| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte))
 }

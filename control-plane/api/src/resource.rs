@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// Group, version and kind: what an object says it is. The core group is the empty string.
+/// Identifies a kind. The core group is the empty string.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GroupVersionKind {
     /// API group.
@@ -14,7 +14,7 @@ pub struct GroupVersionKind {
 }
 
 impl GroupVersionKind {
-    /// Names a kind.
+    /// Creates a kind identifier.
     pub fn new(group: &str, version: &str, kind: &str) -> Self {
         Self { group: group.into(), version: version.into(), kind: kind.into() }
     }
@@ -37,45 +37,45 @@ impl fmt::Display for GroupVersionKind {
     }
 }
 
-/// Group, version and plural resource: where an object lives.
+/// Identifies a resource in one API version.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GroupVersionResource {
     /// API group.
     pub group: String,
     /// Version within the group.
     pub version: String,
-    /// Plural, lower case.
+    /// The lowercase plural resource name.
     pub resource: String,
 }
 
 impl GroupVersionResource {
-    /// Names a resource.
+    /// Creates a resource identifier.
     pub fn new(group: &str, version: &str, resource: &str) -> Self {
         Self { group: group.into(), version: version.into(), resource: resource.into() }
     }
 
-    /// Without the version.
+    /// Returns the group and resource without the version.
     pub fn group_resource(&self) -> GroupResource {
         GroupResource { group: self.group.clone(), resource: self.resource.clone() }
     }
 
-    /// `v1` or `apps/v1`.
+    /// Returns the `apiVersion`, such as `v1` or `apps/v1`.
     pub fn api_version(&self) -> String {
         if self.group.is_empty() { self.version.clone() } else { format!("{}/{}", self.group, self.version) }
     }
 }
 
-/// Group and plural resource, as error messages and RBAC name them.
+/// Identifies a resource regardless of version, as in error messages and RBAC rules.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GroupResource {
     /// API group.
     pub group: String,
-    /// Plural, lower case.
+    /// The lowercase plural resource name.
     pub resource: String,
 }
 
 impl fmt::Display for GroupResource {
-    /// `pods` in the core group, else `deployments.apps`.
+    /// Formats as `resource.group` (`deployments.apps`), omitting the core group (`pods`).
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.group.is_empty() {
             f.write_str(&self.resource)

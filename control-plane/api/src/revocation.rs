@@ -1,9 +1,9 @@
-//! The list of revoked client certificates: a ConfigMap that API servers and node agents follow.
+//! The client certificate revocation list: a ConfigMap that API servers and node agents watch.
 //!
 //! | key | each line |
 //! |---|---|
 //! | `serials` | the serial number of one certificate, in hexadecimal |
-//! | `users` | a time in RFC 3339 and a user: the user's certificates that became valid until then. Without a time: all of them |
+//! | `users` | an optional RFC 3339 time and a user name; revokes the user's certificates with `notBefore` up to that time, or all of them |
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,15 +11,15 @@ use jiff::Timestamp;
 
 use crate::certificates::Certificate;
 
-/// Namespace of the ConfigMap.
+/// Namespace of the ConfigMap that lists revoked certificates.
 pub const NAMESPACE: &str = "kube-system";
-/// Its name.
+/// Name of the ConfigMap.
 pub const NAME: &str = "kontiki-revoked-certificates";
 
 const SERIALS: &str = "serials";
 const USERS: &str = "users";
 
-/// What is revoked.
+/// The revoked serial numbers and users.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct List {
     serials: BTreeSet<String>,
@@ -27,7 +27,7 @@ pub struct List {
 }
 
 impl List {
-    /// Reads the data of the ConfigMap. A line that makes no sense revokes nothing, and leaves the others in force.
+    /// Parses the ConfigMap's data. Malformed lines are ignored and do not affect other lines.
     pub fn read(data: &BTreeMap<String, String>) -> Self {
         let lines = |key: &str| data.get(key).map_or("", String::as_str).lines();
         let mut list = Self { serials: lines(SERIALS).filter_map(serial).collect(), ..Self::default() };
@@ -39,7 +39,7 @@ impl List {
         list
     }
 
-    /// The data of the ConfigMap.
+    /// Serializes the list as ConfigMap data.
     pub fn data(&self) -> BTreeMap<String, String> {
         let serials = self.serials.iter().map(|serial| format!("{serial}\n"));
         let users = self.users.iter().map(|(user, until)| format!("{until:.0} {user}\n"));
@@ -49,12 +49,12 @@ impl List {
         ])
     }
 
-    /// Adds one certificate. Returns false if the text is no serial number.
+    /// Revokes one certificate. Returns `false` if `text` is not a serial number.
     pub fn revoke_serial(&mut self, text: &str) -> bool {
         serial(text).map(|serial| self.serials.insert(serial)).is_some()
     }
 
-    /// Adds the certificates of a user that became valid until a time.
+    /// Revokes the user's certificates whose `notBefore` is at or before `until`.
     pub fn revoke_user(&mut self, user: &str, until: Timestamp) {
         let known = self.users.entry(user.to_owned()).or_insert(until);
         *known = until.max(*known);
@@ -68,7 +68,7 @@ impl List {
     }
 }
 
-/// A serial number as OpenSSL and others print it, in the form of [`Certificate::serial`].
+/// Normalizes a serial number printed by OpenSSL or similar tools to the format of [`Certificate::serial`].
 pub(crate) fn serial(text: &str) -> Option<String> {
     let digits = text.trim().trim_start_matches("serial=").trim_start_matches("0x").replace(':', "");
     if digits.is_empty() || !digits.bytes().all(|digit| digit.is_ascii_hexdigit()) {

@@ -1,7 +1,7 @@
 //! Reads parts of a stored object without parsing the rest.
 //!
-//! The input must be valid JSON, because skipped values are not validated. Whitespace between tokens or an escaped key can
-//! make a function return `None`; the caller then parses the whole object.
+//! The input must be valid JSON, because skipped values are not validated. Whitespace between tokens or an
+//! escaped key can make a function return `None`; the caller then parses the whole object.
 
 use std::hash::{BuildHasher as _, RandomState};
 
@@ -33,7 +33,8 @@ impl Selection {
         selection
     }
 
-    /// Selects everything but some fields. Each row has parent paths, joined by dots, and the fields to omit from each parent.
+    /// Selects all fields except those in `rows`. Each entry pairs dot-separated parent paths with the fields
+    /// to omit under each parent.
     pub fn without(rows: &[(&[&str], &[&str])]) -> Self {
         let mut selection = Self::leaf(true);
         for &(parents, fields) in rows {
@@ -149,8 +150,8 @@ impl Selection {
     }
 }
 
-/// Parses `object` except for some second-level fields. `unparsed` maps a top-level key to the names of these fields, and
-/// `visit` receives the name and the JSON text of each one.
+/// Parses `object`, skipping some second-level fields. `unparsed` returns the fields to skip under a
+/// top-level key. `visit` receives the name and JSON text of each skipped field.
 pub fn split(
     object: &str,
     unparsed: impl Fn(&str) -> &'static [&'static str],
@@ -177,14 +178,15 @@ pub fn split(
     Some(Value::Object(root))
 }
 
-/// Inserts the leading value of `text` into `map`, and returns the text after it.
+/// Parses the JSON value at the start of `text`, inserts it into `map`, and returns the remaining text.
 fn parse_into<'t>(map: &mut Map<String, Value>, key: &str, text: &'t str) -> Option<&'t str> {
     let (value, rest) = parse::<Value>(text)?;
     map.insert(key.to_owned(), value);
     Some(rest)
 }
 
-/// Returns the JSON text of the object's `metadata`, and passes the key and text of each of its fields to `visit`.
+/// Returns the JSON text of the object's `metadata`, and passes the key and text of each of its fields to
+/// `visit`.
 pub fn metadata<'t>(object: &'t str, mut visit: impl FnMut(&'t str, &'t str)) -> Option<&'t str> {
     let text = seek_metadata(object)?;
     let rest = each_field(text, |key, text| {
@@ -207,7 +209,8 @@ pub(crate) fn seek_metadata(object: &str) -> Option<&str> {
     }
 }
 
-/// Consumes the leading object. `consume` receives a key and the text after it, and returns the text after the value.
+/// Iterates over the JSON object at the start of `text`. `consume` receives each key and the text starting at
+/// its value, and must return the text after that value.
 fn each_field<'t>(
     text: &'t str,
     mut consume: impl FnMut(&'t str, &'t str) -> Option<&'t str>,
@@ -226,20 +229,21 @@ fn split_key(text: &str) -> Option<(&str, &str)> {
     Some((key, rest.strip_prefix("\":")?))
 }
 
-/// Returns the leading value and the text after it.
+/// Parses the JSON value at the start of `text`, and returns it with the remaining text.
 fn parse<'t, T: Deserialize<'t>>(text: &'t str) -> Option<(T, &'t str)> {
     let mut values = serde_json::Deserializer::from_str(text).into_iter::<T>();
     let value = values.next()?.ok()?;
     Some((value, text.get(values.byte_offset()..)?))
 }
 
-/// Returns the text after the leading value.
+/// Skips the JSON value at the start of `text`, and returns the remaining text.
 fn skip(text: &str) -> Option<&str> {
     skip_list(text).or_else(|| parse::<IgnoredAny>(text).map(|(_, rest)| rest))
 }
 
-/// Skips a list by jumping from bracket to bracket. Most bytes of a pod are in lists with few brackets, such as `env` and
-/// `managedFields`. Gives up at an escaped backslash, after which `\"` may end a string.
+/// Skips a JSON array by jumping between brackets. This is fast because most of a pod's JSON is in arrays
+/// with few brackets, such as `env` and `managedFields`. Returns `None` on an escaped backslash, which makes
+/// `\"` ambiguous.
 fn skip_list(text: &str) -> Option<&str> {
     if !text.starts_with('[') {
         return None;

@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-/// A minor version of Kubernetes 1. A binary emulates the version before its own until an upgrade is finalized (KEP-4330), so
-/// resources, fields and default roles say since which version they exist.
+/// A Kubernetes 1.x minor version. A binary emulates the previous version until an upgrade is finalized
+/// (KEP-4330), so resources, fields and default roles record the version that introduced them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct KubernetesVersion(u8);
 
@@ -12,18 +12,18 @@ impl KubernetesVersion {
     pub const V1_36: Self = Self(36);
     /// Kubernetes 1.37.
     pub const V1_37: Self = Self(37);
-    /// The version that can be emulated.
+    /// The oldest version that this binary can emulate.
     pub const OLDEST: Self = Self::V1_36;
     /// The binary's own version.
     pub const NEWEST: Self = Self::V1_37;
 
-    /// Reads `1.37`; `None` for any text that names no version that can be served.
+    /// Parses a version such as `1.37`. Returns `None` if it is malformed or unsupported.
     pub fn parse(text: &str) -> Option<Self> {
         let version = Self(text.strip_prefix("1.")?.parse().ok()?);
         (Self::OLDEST..=Self::NEWEST).contains(&version).then_some(version)
     }
 
-    /// 37 for 1.37.
+    /// The minor version number, such as 37.
     pub const fn minor(self) -> u8 {
         self.0
     }

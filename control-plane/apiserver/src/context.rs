@@ -1,4 +1,4 @@
-//! One request after authentication, as its handler sees it.
+//! The per-request context passed to handlers.
 
 use std::{net::IpAddr, sync::Arc};
 
@@ -9,20 +9,20 @@ use crate::{audit, authn::Identity, lifecycle::Lifecycle, query::Query, request:
 
 /// An HTTP request that has been parsed and authenticated.
 pub struct Context {
-    /// The objects that it may be about.
+    /// The registry of API objects.
     pub registry: Registry,
-    /// For work that outlasts the response head: watches, WebSockets and tunnels.
+    /// Tracks work that continues after the response headers: watches, WebSockets and tunnels.
     pub lifecycle: Arc<Lifecycle>,
     /// The user, after impersonation.
     pub who: Identity,
-    /// The attributes that are authorized and executed.
+    /// The request attributes, used for both authorization and execution.
     pub what: Attributes,
-    /// The query, decoded.
+    /// The decoded query parameters.
     pub query: Query,
-    /// The headers.
+    /// The request headers.
     pub headers: HeaderMap,
-    /// The client's address, if the request came by network.
+    /// The client's address, or `None` for in-memory requests.
     pub remote: Option<IpAddr>,
-    /// Takes the objects that are to be audited.
+    /// Collects the objects for the audit event.
     pub audit: audit::Objects,
 }

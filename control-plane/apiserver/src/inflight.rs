@@ -1,5 +1,5 @@
-//! Maps callers to tenants, and holds the budgets for work that [`crate::flow_control`] cannot count: gRPC messages that are still being
-//! read, open watches, and scans of the past.
+//! Maps callers to tenants, and limits the work that [`crate::flow_control`] cannot count: gRPC messages that
+//! are still being read, open watches, and historical reads.
 
 use api::{Status, identity};
 use fair_share::{Budget, Limits, Permit, Share, Tenant};
@@ -10,12 +10,13 @@ use crate::{
     limits,
 };
 
-/// The budgets that all routes of a server share.
+/// Concurrency budgets shared by all of the server's routes.
 #[derive(Debug)]
 pub struct Inflight {
     messages: Budget,
     past_reads: Budget,
-    // Separate, like their priority levels, so that tenants cannot starve the components that run the cluster.
+    // Nodes, system components and tenants have separate watch budgets, as they have separate priority
+    // levels, so that tenants cannot starve cluster components.
     node_watches: Budget,
     system_watches: Budget,
     tenant_watches: Budget,
@@ -47,7 +48,8 @@ impl Default for Inflight {
 }
 
 impl Inflight {
-    /// Counts a gRPC message while it is read. It cannot be classified until it is complete.
+    /// Acquires a permit to read a gRPC message. Priority and fairness cannot classify the message until it
+    /// has been fully read.
     pub fn enter_message(&self, who: &Identity) -> Result<Option<Permit>, Status> {
         if is_trusted(who) {
             return Ok(None);
@@ -55,12 +57,12 @@ impl Inflight {
         self.messages.try_acquire(&tenant(&who.caller)).map(Some).ok_or_else(refused)
     }
 
-    /// Counts a read of the past, which may scan a whole resource.
+    /// Waits for a permit for a historical read, which may scan a whole resource.
     pub async fn enter_past(&self, who: &Identity) -> Result<Permit, Status> {
         wait(&self.past_reads, &who.caller).await
     }
 
-    /// Counts a watch while it is open.
+    /// Acquires a permit to hold while a watch is open.
     pub fn enter_watch(&self, who: &Identity) -> Result<Option<Permit>, Status> {
         if is_trusted(who) {
             return Ok(None);
@@ -75,19 +77,19 @@ impl Inflight {
     }
 }
 
-/// The tenant that a caller's use of any shared budget is charged to.
+/// Returns the tenant that is charged for the caller's use of shared budgets.
 pub fn tenant(caller: &Caller) -> Tenant {
     let name = identity::tenant_of(&caller.user).into();
     if is_administrator(caller) { Tenant::Administrator(name) } else { Tenant::Named(name) }
 }
 
-/// Waits for one unit of a budget, and fails with 429 if that takes too long.
+/// Acquires a permit from a budget. Fails with 429 on timeout.
 pub async fn wait(budget: &Budget, caller: &Caller) -> Result<Permit, Status> {
     let tenant = tenant(caller);
     tokio::time::timeout(limits::BUDGET_WAIT_MAX, budget.acquire(&tenant)).await.map_err(|_| refused())
 }
 
-/// 429, with the time after which the client may try again.
+/// Returns a 429 status with a retry delay.
 pub fn refused() -> Status {
     Status::too_many_requests("too many requests, please try again later", limits::RETRY_AFTER_S)
 }
@@ -95,7 +97,8 @@ pub fn refused() -> Status {
 const CONTROL_PLANE: [&str; 3] =
     ["system:kube-scheduler", "system:kube-controller-manager", "system:apiserver"];
 
-/// Whether somebody could do more harm than to use up memory.
+/// Whether the user is exempt from memory limits. Administrators and control plane components are exempt,
+/// because their privileges already let them do more harm than exhausting memory.
 pub fn is_trusted(who: &Identity) -> bool {
     is_administrator(&who.caller)
 }

@@ -1,6 +1,6 @@
-//! Transport of the API: HTTPS REST and gRPC on one port, identity, authorization, discovery, tables and the
-//! tunnels to the node agents. What an object goes through once a request is understood and allowed is the
-//! registry's affair; nothing here stores anything.
+//! The API server's transport layer: HTTPS REST and gRPC on one port, authentication, authorization,
+//! discovery, tables, and tunnels to node agents. The registry processes each request once it is parsed and
+//! authorized; this crate stores nothing.
 //!
 //! ```text
 //! TCP ─ TLS ─ h1/h2 ─┐                       ┌─ rest ──────┐
@@ -22,20 +22,20 @@
 //! # }
 //! ```
 //!
-//! # A request
+//! # Request lifecycle
 //!
-//! `server` accepts a connection and learns what it says about its peer. Its handler chain does for every request what
-//! must be done exactly once: `authn` finds the identity, `request` reads method and path into one canonical
-//! value, `flow_control` gives it seats, `authz` decides about that value, the answer is counted and, if
-//! the policy says so, recorded by `audit`. Then `rest`, `grpc`, `connect` or `discovery` execute the same
-//! value that was authorized. `presentation` gives the answer its last touch.
+//! `server` accepts a connection and identifies its peer. The handler chain then runs these steps exactly
+//! once per request: `authn` authenticates it, `request` parses the method and path into canonical
+//! attributes, `flow_control` assigns seats, and `authz` authorizes the attributes. `rest`, `grpc`, `connect`
+//! or `discovery` executes those same attributes, and `presentation` post-processes the response. The result
+//! is counted in metrics and, if the policy requires, recorded by `audit`.
 //!
 //! # Invariants
 //!
-//! * C1: every write passes authentication, authorization and audit once, whoever sends it: network, or an
-//!   in-memory channel of the same process.
-//! * C2: what is authorized is what is executed: `request::Attributes` is made once and never read again from
-//!   the URL. `filters` asserts both before a handler runs.
+//! * C1: every write passes authentication, authorization and audit once, whether it arrives over the network
+//!   or an in-memory channel.
+//! * C2: a handler executes exactly the attributes that were authorized. `request::Attributes` is built once,
+//!   and the URL is never parsed again. `filters` asserts C1 and C2 before a handler runs.
 //! * S8: every body, stream, queue and wait has a bound in `limits`.
 
 #![allow(
@@ -92,7 +92,7 @@ pub use discovery::KUBERNETES_VERSION;
 pub use http_proxy::HttpProxy;
 pub use options::{ClientCertificate, Options, Pem, PemError, StaticToken};
 pub use report::Report;
-// The tests of representations encode their bodies with it.
+// Exported so that the representation tests can encode request bodies.
 #[doc(hidden)]
 pub use rest::cbor;
 pub use server::{ApiService, Error, Handle, Server, Transport, frontend};

@@ -1,17 +1,17 @@
-//! The server's tasks, and the signals of its graceful shutdown.
+//! Task tracking and graceful shutdown signals for the server.
 
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 /// The error message for requests to a stopped server.
 pub const STOPPED: &str = "the server has stopped";
 
-/// Shared by everything that must end with the server.
+/// Shutdown state shared by all tasks that must stop with the server.
 #[derive(Default)]
 pub struct Lifecycle {
-    /// Everything that runs beside the requests: connections, tunnels, watches of gRPC streams.
+    /// Background tasks: connections, tunnels and gRPC watches.
     pub tasks: TaskTracker,
-    /// Shutdown began: watches end, connections take no new requests.
+    /// Canceled when shutdown starts. Watches end, and connections accept no new requests.
     pub closing: CancellationToken,
-    /// The time to drain is over.
+    /// Canceled when the drain period ends.
     pub closed: CancellationToken,
 }

@@ -1,7 +1,7 @@
-//! `/kontiki/servers`: where servers are listed, join the cluster and are removed from it.
+//! `/kontiki/servers`: the endpoint for listing, adding and removing servers.
 //!
-//! The API server authenticates, authorizes and records these requests like all others. What they mean is known to
-//! whoever owns the store and the keys, and implements [`Membership`].
+//! The API server authenticates, authorizes and audits these requests like all others. The component that
+//! owns the store and the keys handles them by implementing [`Membership`].
 
 use api::{Reason, Status};
 use async_trait::async_trait;
@@ -13,10 +13,10 @@ use crate::{
     reply::{self, Response},
 };
 
-/// The path. All parameters are in the query, where the audit log sees them.
+/// The endpoint's path. All parameters are in the query, so the audit log records them.
 pub const PATH: &str = "/kontiki/servers";
 
-/// The path and query of a request about one server. Only a server that joins has a peer URL.
+/// Builds the path and query of a request about one server. `peer_url` is set only for a joining server.
 pub fn path(name: &str, peer_url: Option<&str>) -> String {
     let mut query = Query::default();
     query.push("name", name);
@@ -26,30 +26,31 @@ pub fn path(name: &str, peer_url: Option<&str>) -> String {
     format!("{PATH}?{}", query.encode())
 }
 
-/// The path and query of a request to change the peer URL of a server. `member` identifies its member of the store.
+/// Builds the path and query of a request to change a server's peer URL. `member` identifies its store
+/// member.
 pub fn update_path(name: &str, member: &str, peer_url: &str) -> String {
     let mut query = Query::default();
     query.push("member", member);
     format!("{}&{}", path(name, Some(peer_url)), query.encode())
 }
 
-/// Changes which servers the cluster has.
+/// Manages the set of servers in the cluster.
 #[async_trait]
 pub trait Membership: Send + Sync {
-    /// Says which servers there are, and which of them vote and lead.
+    /// Lists the servers, including which are voters and which is the leader.
     async fn list(&self) -> Result<Value, Status>;
 
-    /// Adds a server whose member of the store will listen at `peer_url`, and answers what it needs to start.
+    /// Adds a server whose store member will listen at `peer_url`. Returns the data it needs to start.
     async fn add(&self, name: &str, peer_url: &str) -> Result<Value, Status>;
 
-    /// Records that a member of the store listens at `peer_url` now.
+    /// Updates the peer URL of a store member.
     async fn update(&self, member: &str, peer_url: &str) -> Result<(), Status>;
 
-    /// Removes a server, this one if no name is given, and answers its name.
+    /// Removes the named server, or this server if `name` is `None`. Returns the removed server's name.
     async fn remove(&self, name: Option<&str>) -> Result<String, Status>;
 }
 
-/// Answers a request to [`PATH`].
+/// Handles a request to [`PATH`].
 pub(crate) async fn serve(membership: &dyn Membership, context: &Context) -> Result<Response, Status> {
     let parameter = |key: &str| context.query.get(key).filter(|value| !value.is_empty());
     match (context.what.verb.as_str(), parameter("name"), parameter("peerUrl")) {

@@ -1,8 +1,8 @@
-//! The query of a URL, decoded once.
+//! URL query parameters.
 
 pub use api::percent::encode;
 
-/// Decoded key-value pairs in their order.
+/// Decoded query parameters, in their original order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Query(Vec<(String, String)>);
 
@@ -31,7 +31,7 @@ impl Query {
         self.0.iter().filter(move |(k, _)| k == key).map(|(_, v)| v.as_str())
     }
 
-    /// Whether `key` is set to something true. As upstream, a key without a value is true.
+    /// Parses `key` as a boolean flag. As in Kubernetes, a key without a value is true.
     pub fn flag(&self, key: &str) -> bool {
         self.get(key).is_some_and(|v| !matches!(v.to_ascii_lowercase().as_str(), "false" | "0" | "f"))
     }
@@ -41,14 +41,14 @@ impl Query {
         self.0.push((key.to_owned(), value.into()));
     }
 
-    /// Encodes the pairs again.
+    /// Encodes the pairs as a query string.
     pub fn encode(&self) -> String {
         let pairs: Vec<String> = self.0.iter().map(|(k, v)| format!("{}={}", encode(k), encode(v))).collect();
         pairs.join("&")
     }
 }
 
-/// Decodes `%xx`, and `+` as a space when it is a query. Bytes that are not UTF-8 become replacement characters.
+/// Decodes `%xx` escapes, and `+` if `plus_is_space` is set. Invalid UTF-8 becomes replacement characters.
 pub fn decode(text: &str, plus_is_space: bool) -> String {
     let bytes = text.as_bytes();
     let mut out = Vec::with_capacity(bytes.len());

@@ -1,4 +1,4 @@
-//! Metrics and health checks that the embedding program adds to the server's own.
+//! Metrics and health checks that the embedding application adds to the server's own.
 
 use api::Health;
 use futures::future::BoxFuture;
@@ -8,12 +8,14 @@ pub trait Report: Send + Sync {
     /// Appends to `/metrics`, in the OpenMetrics text format and without `# EOF`.
     fn metrics(&self, text: &mut String);
 
-    /// Checks by name, served at `/healthz/plugins`. They never decide `/healthz`, `/livez` or `/readyz`.
+    /// Returns named health checks, served at `/healthz/plugins`. They never affect `/healthz`, `/livez` or
+    /// `/readyz`.
     fn health(&self) -> Vec<(String, Health)> {
         Vec::new()
     }
 
-    /// The page `/metrics/COMPONENT` in the same format, if this report has it. The future answers `None` if it fails.
+    /// Returns the OpenMetrics text for `/metrics/COMPONENT`, if this report provides it. The future yields
+    /// `None` on failure.
     fn component_metrics(&self, _component: &str) -> Option<BoxFuture<'static, Option<String>>> {
         None
     }

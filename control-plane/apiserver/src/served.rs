@@ -1,8 +1,8 @@
-//! Whether there is anything to serve for a request: the one look into the catalog that REST and gRPC share.
+//! The catalog lookup, shared by REST and gRPC, that decides whether a request can be served.
 //!
-//! Authorization decides about words ([`Attributes`]), and a rule may allow `create` on `example.com/*` whether such resources exist or not.
-//! What is executed must be the same words (invariant C2), so nothing is executed that the catalog does not have in just that group,
-//! version, scope and subresource, and nothing by a verb that it does not serve.
+//! Authorization only compares the strings in [`Attributes`]: a rule may allow `create` on `example.com/*`
+//! whether or not such resources exist. Execution must match those attributes exactly (invariant C2), so the
+//! catalog must contain that exact group, version, scope and subresource, and support the verb.
 
 use std::sync::Arc;
 
@@ -11,17 +11,18 @@ use registry::{Registry, Resource};
 
 use crate::request::Attributes;
 
-/// Whether the answer would change with a CustomResourceDefinition or an APIService that this server has not heard of yet: it is
-/// discovery, or it would be 404. The server must catch up first, because a garbage collector that believes such an answer deletes.
+/// Whether a CustomResourceDefinition or APIService that this server has not observed yet could change the
+/// response, as for discovery or a 404. The server must then catch up first, because a stale response could
+/// make a garbage collector delete objects.
 pub fn depends_on_definitions(registry: &Registry, what: &Attributes) -> bool {
     if !what.is_resource() {
         return what.path.starts_with("/apis") || what.path.starts_with("/openapi");
     }
-    // The groups of definitions have a dot.
+    // CRD groups always contain a dot.
     what.group.contains('.') && !registry.catalog().get(&what.gvr()).is_some_and(|row| exists(row, what))
 }
 
-/// The row of what is asked for. 404 when nothing serves it, 405 when it does not serve the verb.
+/// Looks up the requested resource. Returns 404 if it is not served, and 405 if the verb is unsupported.
 pub async fn find(registry: &Registry, what: &Attributes) -> Result<Arc<Resource>, Status> {
     let row = registry.resource(&what.gvr()).await.ok_or_else(Status::no_such_resource)?;
     if !exists(&row, what) {
@@ -37,7 +38,9 @@ pub async fn find(registry: &Registry, what: &Attributes) -> Result<Arc<Resource
 
 fn exists(row: &Resource, what: &Attributes) -> bool {
     let known = what.subresource.is_empty() || row.subresource(&what.subresource).is_some();
-    // A namespace is within itself; other paths would be judged in one and done everywhere.
+    // Requests for a Namespace object are authorized with its name as the namespace. Other cluster-scoped
+    // resources must not have a namespace in the path, because the request would be authorized in that
+    // namespace but take effect cluster-wide.
     let namespace_object =
         what.resource == "namespaces" && what.group.is_empty() && what.namespace == what.name;
     let in_scope = row.namespaced || what.namespace.is_empty() || namespace_object;
@@ -49,7 +52,7 @@ fn exists(row: &Resource, what: &Attributes) -> bool {
 fn serves(row: &Resource, what: &Attributes) -> bool {
     let verb = what.verb.as_str();
     let served = match row.subresource(&what.subresource) {
-        // OPTIONS has no verb; whoever is behind the proxy answers it.
+        // OPTIONS maps to no verb, and is only passed through to proxied backends.
         Some(sub) if verb.is_empty() => sub.name == "proxy",
         Some(sub) => sub.verbs.iter().any(|served| served == verb),
         None => row.serves(verb),

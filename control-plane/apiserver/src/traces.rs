@@ -1,4 +1,5 @@
-//! The spans of a request. They cost a comparison unless a subscriber of `tracing` wants the target `kontiki::trace`.
+//! Tracing spans for requests. Each costs only a comparison unless a `tracing` subscriber enables the target
+//! `kontiki::trace`.
 
 use http::HeaderMap;
 use tracing::{Span, field::Empty};
@@ -8,7 +9,7 @@ use crate::{authn::Identity, request::Attributes};
 /// The groups whose `traceparent` decides whether a request is traced, as in kube-apiserver.
 const TRUSTED: [&str; 2] = ["system:masters", "system:monitoring"];
 
-/// The span of an authenticated action. It has no query, which may hold a command's secrets.
+/// Creates the span of an authenticated action. Omits the query, because an exec command may contain secrets.
 pub fn request(who: &Identity, what: &Attributes, headers: Option<&HeaderMap>) -> Span {
     let header = |name: &str| headers?.get(name)?.to_str().ok();
     tracing::debug_span!(
@@ -30,7 +31,7 @@ pub fn request(who: &Identity, what: &Attributes, headers: Option<&HeaderMap>) -
     )
 }
 
-/// The span of a part of the current request.
+/// Creates a span for one stage of the current request.
 pub fn stage(stage: &'static str) -> Span {
     tracing::debug_span!(target: "kontiki::trace", "stage", stage)
 }

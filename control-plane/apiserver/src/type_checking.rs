@@ -1,6 +1,8 @@
-//! `status.typeChecking` of ValidatingAdmissionPolicies: what is wrong with their expressions for the kinds that their rules name.
+//! Type-checks the expressions of ValidatingAdmissionPolicies against the kinds they match, and reports the
+//! result in `status.typeChecking`.
 //!
-//! It only warns. A policy is evaluated without types, and is checked once for each generation.
+//! The check only produces warnings, because policies are evaluated with dynamic types. It runs once per
+//! generation.
 
 use api::{GroupVersionKind, GroupVersionResource};
 use expressions::Type;
@@ -10,10 +12,10 @@ use tokio_util::sync::CancellationToken;
 
 use crate::reconcile;
 
-/// Kinds that one policy is checked for; upstream's figure.
+/// Maximum kinds that one policy is checked against, as upstream.
 const KINDS_MAX: usize = 10;
 
-/// Runs until shutdown.
+/// Runs the controller until shutdown.
 pub async fn follow(registry: Registry, shutdown: CancellationToken) {
     let resources =
         [GroupVersionResource::new("admissionregistration.k8s.io", "v1", "validatingadmissionpolicies")];
@@ -37,7 +39,7 @@ pub async fn follow(registry: Registry, shutdown: CancellationToken) {
     shutdown.run_until_cancelled(Box::pin(reconcile::forever(registry, &resources, act))).await;
 }
 
-/// Rules with wildcards name no kind, and are not checked.
+/// Returns the type warnings for a policy spec. Rules with wildcards are skipped.
 fn check(registry: &Registry, spec: &Value) -> Vec<Value> {
     let rules = spec["matchConstraints"]["resourceRules"].as_array().map_or(&[][..], Vec::as_slice);
     let is_named = |row: &Resource| {

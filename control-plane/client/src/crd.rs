@@ -1,8 +1,8 @@
-//! Merges the CustomResourceDefinitions of two releases, so that neither prunes the other's data.
+//! Merges two releases of a CustomResourceDefinition, so that neither prunes data written by the other.
 
 use serde_json::Value;
 
-/// Two definitions disagree about the shape of stored objects.
+/// Two CRDs describe their stored objects in incompatible ways.
 #[derive(Debug, thiserror::Error)]
 #[error("{what} cannot change between {one} and {other}: existing objects would become unreadable")]
 pub struct Incompatible {
@@ -11,12 +11,12 @@ pub struct Incompatible {
     other: String,
 }
 
-/// Adds to `crd` the versions, subresources, fields and enum values that only `other` has. It keeps its own storage version, defaults and
-/// other validation.
+/// Extends `crd` with the versions, subresources, fields and enum values found only in `other`. `crd` keeps
+/// its own storage version, defaults and other validation.
 ///
 /// # Errors
 ///
-/// If they differ in scope, in kind, or in the type of a field. `crd` may then be partly changed.
+/// Fails if the CRDs differ in scope, kind or the type of a field. `crd` may be left partially modified.
 ///
 /// # Panics
 ///
@@ -45,7 +45,7 @@ pub fn widen(crd: &mut Value, other: &Value) -> Result<(), Incompatible> {
             text(&theirs["name"]),
         )?;
     }
-    // An added version needs the webhook that converts it.
+    // If a version was added from `other`, its conversion webhook is needed too.
     let has_webhook = |spec: &Value| spec["conversion"]["strategy"] == "Webhook";
     if versions.len() > count && has_webhook(other) && !has_webhook(spec) {
         spec["conversion"] = other["conversion"].clone();

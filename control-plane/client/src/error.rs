@@ -1,61 +1,61 @@
-//! What can go wrong between a plugin and the API, said with what we were doing and to what.
+//! Errors from API calls, with the operation and its target.
 
 use api::{Reason, Status, status::CauseType};
 
-/// A failed call of [`crate::typed::Client`].
+/// An error returned by [`crate::typed::Client`].
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The API refused or could not be reached.
+    /// The API server returned an error or was unreachable.
     #[error("{doing} {what}")]
     Api {
         /// The verb.
         doing: &'static str,
         /// Resource, namespace and name.
         what: String,
-        /// What the API said.
+        /// The returned status.
         #[source]
         source: Box<Status>,
     },
-    /// An object does not have the shape its type promises.
+    /// An object could not be encoded or decoded as its type.
     #[error("{doing} {what}")]
     Shape {
-        /// Encode or decode.
+        /// The operation: encode or decode.
         doing: &'static str,
-        /// Resource, namespace and name as far as known.
+        /// The resource, namespace and name, where known.
         what: String,
-        /// What is wrong with it.
+        /// The serialization error.
         #[source]
         source: serde_json::Error,
     },
 }
 
 impl Error {
-    /// A failure of our own making that a reconcile wants to report.
+    /// Creates an internal error for a reconciler to return.
     pub fn internal(doing: &'static str, what: impl Into<String>, why: impl std::fmt::Display) -> Self {
         Self::Api { doing, what: what.into(), source: Box::new(Status::internal(why)) }
     }
 
-    /// Whether the API gave this reason.
+    /// Whether the API status has this reason.
     pub fn is(&self, reason: Reason) -> bool {
         self.status().is_some_and(|s| s.is(reason))
     }
 
-    /// There is no such object.
+    /// Whether the object does not exist.
     pub fn is_not_found(&self) -> bool {
         self.is(Reason::NotFound)
     }
 
-    /// Somebody was faster; read again.
+    /// Whether the write conflicted with a concurrent change. Read the object again before retrying.
     pub fn is_conflict(&self) -> bool {
         self.is(Reason::Conflict)
     }
 
-    /// The name is taken.
+    /// Whether an object with this name already exists.
     pub fn is_already_exists(&self) -> bool {
         self.is(Reason::AlreadyExists)
     }
 
-    /// Nothing can be created in a namespace that is being deleted.
+    /// Whether the request failed because the namespace is terminating or deleted.
     pub fn is_namespace_terminating(&self) -> bool {
         self.status().is_some_and(|s| {
             s.has_cause(CauseType::NamespaceTerminating)
@@ -63,14 +63,15 @@ impl Error {
         })
     }
 
-    /// The authorizer's message, which names the verb and the resource, if it denied the request. Admission also responds with 403,
-    /// for example when a quota is exceeded, and only the message tells the two apart.
+    /// If the authorizer denied the request, returns its message, which names the verb and resource.
+    /// Admission also returns 403, for example when a quota is exceeded, so only the message distinguishes
+    /// the two.
     pub(crate) fn missing_permission(&self) -> Option<&str> {
         let status = self.status().filter(|status| status.is(Reason::Forbidden))?;
         status.message.contains("forbidden: User \"").then_some(status.message.as_str())
     }
 
-    /// What the API said, unless the object was malformed.
+    /// Returns the API status, or `None` for a serialization error.
     pub fn status(&self) -> Option<&Status> {
         match self {
             Self::Api { source, .. } => Some(source),
@@ -79,7 +80,7 @@ impl Error {
     }
 }
 
-/// An error and its causes in one line, for logs and events.
+/// Formats an error and its causes as a single line, for logs and events.
 pub fn chain(error: &dyn std::error::Error) -> String {
     let mut line = error.to_string();
     let mut cause = error.source();

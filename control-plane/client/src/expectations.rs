@@ -1,9 +1,9 @@
 //! Controller expectations.
 //!
-//! Protection against a cache that lags behind our own writes.
+//! Keeps a controller from acting on a cache that does not yet reflect its own writes.
 //!
-//! Upstream counts expected additions and deletions. Here the API's revisions do: after writes up to a
-//! revision, an owner waits until the cache has seen that revision and no longer shows what was deleted.
+//! Upstream counts expected creations and deletions. This module uses revisions instead: an owner waits until
+//! the cache has reached the revision of its writes and reflects its deletions.
 
 use std::collections::HashMap;
 
@@ -12,8 +12,9 @@ use tokio::time::Instant;
 
 use crate::{Informer, ObjectKey, informer::Cached, limits, refs};
 
-/// The creations and deletions of children that the cache has yet to show, by owner. A controller that counts its children
-/// must not act while they are not [`satisfied`](Self::satisfied). See [`crate::driver`] for an example.
+/// Tracks, per owner, child creations and deletions that the cache has not observed yet. A controller that
+/// counts its children must wait until its expectations are [`satisfied`](Self::satisfied). See
+/// [`crate::driver`] for an example.
 #[derive(Default)]
 pub struct Expectations {
     owners: Mutex<HashMap<ObjectKey, Expected>>,
@@ -26,7 +27,7 @@ struct Expected {
 }
 
 impl Expectations {
-    /// The owner's children were created: the cache must have seen the newest.
+    /// Records created children. The cache must reach the newest one's revision.
     pub fn created<'a, K: Cached>(&self, owner: &ObjectKey, children: impl Iterator<Item = &'a K>) {
         let Some(newest) = children.map(|child| refs::revision(child.meta())).max() else { return };
         let mut owners = self.owners.lock();
@@ -34,7 +35,7 @@ impl Expectations {
         expected.revision = expected.revision.max(newest);
     }
 
-    /// The owner's children were deleted: the cache must show them ending or gone.
+    /// Records deleted children. The cache must show them as terminating or removed.
     pub fn deleted<'a, K: Cached>(&self, owner: &ObjectKey, children: impl Iterator<Item = &'a K>) {
         let gone: Vec<_> =
             children.map(|child| (ObjectKey::of(child.meta()), child.meta().uid.clone())).collect();
@@ -43,12 +44,12 @@ impl Expectations {
         }
     }
 
-    /// The owner is gone.
+    /// Drops the expectations of a deleted owner.
     pub fn forget(&self, owner: &ObjectKey) {
         self.owners.lock().remove(owner);
     }
 
-    /// Whether the cache shows the owner all of its own writes.
+    /// Whether the cache reflects all writes made for the owner, or the expectations have timed out.
     pub fn satisfied<K: Cached>(&self, owner: &ObjectKey, children: &Informer<K>) -> bool {
         let mut owners = self.owners.lock();
         let Some(expected) = owners.get(owner) else { return true };

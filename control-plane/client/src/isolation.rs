@@ -1,12 +1,12 @@
 //! Panic isolation.
 //!
-//! Keeps a panic over one object from ending the loop that serves all objects (invariant C5).
+//! Keeps a panic caused by one object from stopping the loop that handles all objects (invariant C5).
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use tracing::error;
 
-/// Runs the work; `None` if it panicked, which is logged with what was being done.
+/// Runs `work`. If it panics, logs the activity `doing` and returns `None`.
 pub fn isolated<T>(doing: &str, work: impl FnOnce() -> T) -> Option<T> {
     catch_unwind(AssertUnwindSafe(work)).inspect_err(|_| error!("panicked while {doing}")).ok()
 }

@@ -1,4 +1,4 @@
-//! Label selectors of the typed structs.
+//! Label selector matching for k8s-openapi types.
 
 use std::collections::BTreeMap;
 
@@ -8,14 +8,14 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelecto
 /// Labels of an object.
 pub type Labels = BTreeMap<String, String>;
 
-/// Whether a selector selects the labels. An empty selector selects everything, as in `spec.selector` of
-/// workloads (validation refuses the empty ones there).
+/// Whether `selector` matches `labels`. An empty selector matches everything. The same holds for a workload's
+/// `spec.selector`, although validation rejects empty selectors there.
 pub fn matches(selector: &LabelSelector, labels: Option<&Labels>) -> bool {
     matches_map(selector.match_labels.as_ref(), labels)
         && selector.match_expressions.iter().flatten().all(|r| requirement(r, labels))
 }
 
-/// Whether all wanted labels are there with their values.
+/// Whether `labels` contains every key and value in `wanted`.
 pub fn matches_map(wanted: Option<&Labels>, labels: Option<&Labels>) -> bool {
     wanted.into_iter().flatten().all(|(key, value)| labels.and_then(|l| l.get(key)) == Some(value))
 }
@@ -28,7 +28,7 @@ pub fn is_empty(selector: &LabelSelector) -> bool {
 
 fn requirement(requirement: &LabelSelectorRequirement, labels: Option<&Labels>) -> bool {
     let value = labels.and_then(|l| l.get(&requirement.key)).map(String::as_str);
-    // Only node selectors compare numbers.
+    // `Gt` and `Lt` are valid only in node selectors.
     Operator::parse(&requirement.operator)
         .filter(|operator| !matches!(operator, Operator::Gt | Operator::Lt))
         .is_some_and(|operator| operator.matches(requirement.values.as_deref().unwrap_or_default(), value))

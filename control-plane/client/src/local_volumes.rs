@@ -1,49 +1,50 @@
 //! Local persistent volumes.
 //!
-//! The agreement about volumes that are directories of a node, between the controller that provisions them and the
-//! agents that hold their data.
+//! The protocol between the provisioning controller and the node agents, which store each volume in a
+//! directory.
 //!
-//! They speak through annotations of the Node, because a node may not list or watch volumes:
+//! They communicate through Node annotations, because nodes may not list or watch PersistentVolumes:
 //!
-//! | annotation | written by | says |
+//! | annotation | written by | meaning |
 //! |---|---|---|
-//! | [`DIRECTORY`] | the agent | where it keeps such volumes, each in a directory with the name of its PersistentVolume |
-//! | [`REMOVED`]`NAME` | the controller | this volume was deleted, and had the claim with this UID; the agent verifies that, moves the data to its trash and removes the annotation |
+//! | [`DIRECTORY`] | the agent | the root directory, with one subdirectory named after each PersistentVolume |
+//! | [`REMOVED`]`NAME` | the controller | the volume was deleted; the agent verifies the claim UID in the value, moves the data to its trash and removes the annotation |
 //! | [`MISSING`]`NAME` | the agent | a pod needs this volume, but its data is not on the node |
-//! | [`GROWN`]`NAME` | the controller | how much this volume may hold from now on; the agent allows it, then removes the annotation |
+//! | [`GROWN`]`NAME` | the controller | the volume's new size; the agent applies it, then removes the annotation |
 //!
-//! Each volume has an annotation of its own, so neither side overwrites what the other says meanwhile, and an agent that was
-//! down finds all of them when it is back.
+//! Each volume has its own annotation, so concurrent updates do not overwrite each other, and an agent finds
+//! all pending requests after downtime.
 
 use k8s_openapi::api::core::v1::Node;
 use serde_json::json;
 
 use crate::{Client, Error, volumes::annotation};
 
-/// Who provisions them, as StorageClasses name it.
+/// The StorageClass provisioner name for local volumes.
 pub const PROVISIONER: &str = "kontiki.io/local";
-/// Annotation of a Node with the directory of its volumes.
+/// Node annotation containing the node's local volume directory.
 pub const DIRECTORY: &str = "kontiki.io/local-volumes";
-/// Beginning of the annotations of a Node that each name a volume to remove.
+/// Prefix of the Node annotations that request a volume's removal.
 pub const REMOVED: &str = "removed-volume.kontiki.io/";
-/// Beginning of the annotations of a Node that each name a volume that has grown, with its size.
+/// Prefix of the Node annotations that hold an expanded volume's new size.
 pub const GROWN: &str = "grown-volume.kontiki.io/";
-/// Prefix of the annotations of a Node that each name a volume whose data is missing.
+/// Prefix of the Node annotations that report missing volume data, one per volume.
 pub const MISSING: &str = "missing-volume.kontiki.io/";
-/// Annotation of a PersistentVolume with the machine that created its directory. While it is set, no node creates the directory again.
+/// PersistentVolume annotation that identifies the machine that created the volume's directory. While the
+/// annotation is set, no node recreates the directory.
 pub const CREATED_ON: &str = "kontiki.io/data-created-on";
 
-/// Where a node keeps its volumes; `None` if it takes none.
+/// Returns the node's local volume directory, or `None` if it does not host local volumes.
 pub fn directory(node: &Node) -> Option<&str> {
     annotation(&node.metadata, DIRECTORY).filter(|path| path.starts_with('/'))
 }
 
-/// The deleted volumes, with the UIDs of their last claims.
+/// Returns the node's deleted volumes, each with the UID of its last PersistentVolumeClaim.
 pub fn removed(node: &Node) -> impl Iterator<Item = (&str, &str)> {
     with_prefix(node, REMOVED)
 }
 
-/// The volumes that have grown, with their sizes.
+/// Returns the node's expanded volumes and their sizes.
 pub fn grown(node: &Node) -> impl Iterator<Item = (&str, &str)> {
     with_prefix(node, GROWN)
 }

@@ -1,24 +1,28 @@
-//! The annotations by which node agents and the node lifecycle controller find dead nodes before their Leases expire.
+//! Annotations that node agents and the node lifecycle controller use to detect failed nodes before their
+//! Leases expire.
 
 use std::{fmt, net::SocketAddr};
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
-/// On a node's Lease, written by the controller: the nodes that it probes, as `name=address:port` with commas between them.
+/// Node Lease annotation set by the controller: the neighbors to probe, as comma-separated
+/// `name=address:port` entries.
 pub const ASSIGNED: &str = "kontiki.io/neighbors";
-/// On a node's Lease, written by the node: the names of those that have stopped answering. A node without it takes no part.
+/// Annotation in which a node lists its unresponsive neighbors by name, on its own Lease. Nodes without this
+/// annotation do not participate in neighbor probing.
 pub const UNREACHABLE: &str = "kontiki.io/unreachable";
-/// On a Node, written by the controller. The node renews its Lease at once when the value changes.
+/// Node annotation set by the controller. The node renews its Lease immediately when the value changes.
 pub const HEARTBEAT_REQUESTED: &str = "kontiki.io/heartbeat-requested";
-/// Nodes that each node probes. With four, a dead node nearly always has two live observers when a tenth of all are lost.
+/// Number of neighbors that each node probes. With four, a dead node almost always has two live observers
+/// even if 10% of nodes fail.
 pub const COUNT: usize = 4;
 
-/// A node that is probed.
+/// A node that another node probes for liveness.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Neighbor {
-    /// The name of its Node.
+    /// The node name.
     pub name: String,
-    /// Where its agent listens.
+    /// The node agent's address.
     pub address: SocketAddr,
 }
 
@@ -28,7 +32,7 @@ impl fmt::Display for Neighbor {
     }
 }
 
-/// The neighbors that a Lease assigns to its node.
+/// Returns the neighbors that a node should probe, as listed on its Lease.
 pub fn assigned(lease: &ObjectMeta) -> Vec<Neighbor> {
     let parse = |entry: &str| {
         let (name, address) = entry.split_once('=')?;

@@ -1,21 +1,22 @@
 //! Node selectors.
 //!
-//! Selectors of nodes, as affinities of pods and volumes have them.
+//! Used for the node affinity of pods and volumes.
 
 use api::selector::Operator;
 use k8s_openapi::api::core::v1::{NodeSelector, NodeSelectorRequirement, NodeSelectorTerm};
 
 use crate::labels::Labels;
 
-/// The label of simulated nodes. Nothing runs on them, so no packet is routed there.
+/// Label on simulated nodes. They run no containers, so no traffic is routed to them.
 pub const SIMULATED: &str = "kontiki.io/simulated";
 
-/// Whether a node is one that the selector wants: any of its terms will do.
+/// Whether a node matches any of the selector's terms.
 pub fn selects(selector: &NodeSelector, name: &str, labels: &Labels) -> bool {
     selector.node_selector_terms.iter().any(|term| term_matches(term, name, labels))
 }
 
-/// Whether a node satisfies a term: all its expressions and fields. An empty term matches nothing.
+/// Whether a node matches all of a term's `matchExpressions` and `matchFields`. An empty term matches
+/// nothing.
 pub fn term_matches(term: &NodeSelectorTerm, name: &str, labels: &Labels) -> bool {
     let expressions = term.match_expressions.as_deref().unwrap_or_default();
     let fields = term.match_fields.as_deref().unwrap_or_default();

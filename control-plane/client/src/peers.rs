@@ -1,7 +1,7 @@
-//! What every node knows of all others: their addresses, without their heartbeats.
+//! A node's cache of all other nodes' addresses, without their heartbeats.
 //!
-//! The server leaves out the changes that say nothing about that, so the rest of a Node here would be out of date, and is not kept.
-//! Simulated nodes are no peers: no packet reaches them.
+//! The server filters out unrelated changes, so other Node fields would be stale and are dropped. Simulated
+//! nodes are excluded, because they receive no traffic.
 
 use std::sync::Arc;
 
@@ -18,25 +18,27 @@ use crate::{
     typed::resource_of,
 };
 
-/// A label selector that holds for every object, and asks a server of ours to send a modification of a Node or Pod only if it changes
-/// labels or addresses.
+/// A label selector that matches every object and tells a Kontiki server to send Node and Pod updates only if
+/// labels or addresses change.
 pub const ADDRESSES_ONLY: &str = "!watch.kontiki.io/addresses-only";
-/// The same, and also when it becomes ready or unready.
+/// Like [`ADDRESSES_ONLY`], but also includes readiness changes.
 pub const ADDRESSES_AND_READINESS_ONLY: &str = "!watch.kontiki.io/addresses-and-readiness-only";
-/// On a Node, written by its agent: its public key for WireGuard, in base64.
+/// Node annotation set by the agent: its base64-encoded WireGuard public key.
 pub const WIREGUARD_PUBLIC_KEY: &str = "kontiki.io/wireguard-public-key";
 
-/// All real nodes, each with its labels, addresses, pod CIDRs, WireGuard key and agent's port. Cheap to clone.
+/// A cache of all non-simulated nodes, with their labels, addresses, pod CIDRs, WireGuard keys and agent
+/// ports. Cheap to clone.
 #[derive(Clone)]
 pub struct Peers(Informer<Peer>);
 
 impl Peers {
-    /// Follows them. Their conditions are not current.
+    /// Watches the nodes. Their conditions are not kept up to date.
     pub fn follow(informers: &Informers) -> Self {
         Self::select(informers, ADDRESSES_ONLY)
     }
 
-    /// Follows them with their condition Ready. That is a second watch, which hears of every node that fails.
+    /// Watches the nodes including their `Ready` condition. This is a separate watch that receives every node
+    /// failure.
     pub fn follow_readiness(informers: &Informers) -> Self {
         Self::select(informers, ADDRESSES_AND_READINESS_ONLY)
     }
@@ -46,12 +48,12 @@ impl Peers {
         Self(informers.custom(&resource_of::<Node>(), selection))
     }
 
-    /// All, by name.
+    /// Returns all peers, sorted by name.
     pub fn list(&self) -> Vec<Arc<Node>> {
         self.0.list().iter().map(|peer| Arc::clone(&peer.0)).collect()
     }
 
-    /// As [`Informer::changes`].
+    /// See [`Informer::changes`].
     pub fn changes(&self) -> Changes {
         self.0.changes()
     }
@@ -61,7 +63,7 @@ impl Peers {
         self.0.on_change(move |_| handler());
     }
 
-    /// As [`Informer::wait_synced`].
+    /// See [`Informer::wait_synced`].
     pub async fn wait_synced(&self) {
         self.0.wait_synced().await;
     }

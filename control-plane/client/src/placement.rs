@@ -1,15 +1,18 @@
-//! What the hub of a cluster set says to the controllers of its own cluster about a Deployment that it has placed.
+//! Annotations that the hub of a cluster set adds to a Deployment managed by a Placement. The controllers in
+//! the hub cluster read them.
 //!
-//! `spec.replicas` of such a Deployment is what users and autoscalers ask for in the whole set, and its status is the sum, which the hub writes.
+//! For such a Deployment, `spec.replicas` is the total that users and autoscalers want across the set, and
+//! the hub writes the aggregated status.
 
 use k8s_openapi::api::apps::v1::Deployment;
 
 /// The annotation that names the Placement.
 pub const PLACED_BY: &str = "multicluster.kontiki.io/placed-by";
-/// The annotation that says how many replicas run in this cluster.
+/// Annotation containing the number of replicas that run in this cluster.
 pub const LOCAL_REPLICAS: &str = "multicluster.kontiki.io/local-replicas";
 
-/// This cluster's share of a placed Deployment; `None` if it is not placed.
+/// Returns the number of replicas that a Placement assigns to this cluster, or `None` if the Deployment is
+/// not placed.
 pub fn local_replicas(deployment: &Deployment) -> Option<i32> {
     deployment.metadata.annotations.as_ref()?.get(LOCAL_REPLICAS)?.parse().ok().filter(|share| *share >= 0)
 }

@@ -1,4 +1,4 @@
-//! Reads the objects of the table of protected data.
+//! Typed access to objects in the protected data table.
 
 use std::{any::Any, collections::BTreeMap, sync::Arc};
 
@@ -7,18 +7,19 @@ use k8s_openapi::api::core::v1::ConfigMap;
 
 use crate::{Client, Error, Informer, Object, informer::Selection, refs};
 
-/// The object, if it belongs to the row. It must have been read from the cluster. Nothing is copied or serialized.
+/// Wraps `object` as [`Protected`] if it belongs to the protected class `row`. The object is neither copied
+/// nor serialized. It must have been read from the cluster.
 pub fn accept<K: Object>(row: &Row, object: Arc<K>) -> Option<Protected<K>> {
     row.accept_typed(&object, &Typed(&*object))
 }
 
 impl Client {
-    /// Reads the object of a row that names exactly one.
+    /// Reads the object of a single-object row.
     pub async fn protected<K: Object>(&self, row: &Row) -> Result<Option<Protected<K>>, Error> {
         self.find_protected(row, row.namespace, row.name).await
     }
 
-    /// Reads one of the objects of a row.
+    /// Reads an object from the protected class `row`.
     pub async fn find_protected<K: Object>(
         &self,
         row: &Row,
@@ -28,7 +29,7 @@ impl Client {
         Ok(self.find::<K>(namespace, name).await?.and_then(|object| accept(row, Arc::new(object))))
     }
 
-    /// Lists the objects of a row that is confined to one namespace.
+    /// Lists the objects in the protected class `row`, which must be limited to one namespace.
     pub async fn list_protected<K: Object>(
         &self,
         row: &Row,
@@ -40,19 +41,19 @@ impl Client {
 }
 
 impl<K: Object> Informer<K> {
-    /// The cached object of a row that names exactly one.
+    /// Returns the cached object of a single-object row.
     pub fn protected(&self, row: &Row) -> Option<Protected<K>> {
         self.find_protected(row, row.namespace, row.name)
     }
 
-    /// One of the cached objects of a row.
+    /// Returns a cached object if it belongs to the protected class `row`.
     pub fn find_protected(&self, row: &Row, namespace: &str, name: &str) -> Option<Protected<K>> {
         accept(row, self.find(namespace, name)?)
     }
 }
 
 impl Selection {
-    /// Selects the object of a row that names exactly one.
+    /// Selects the object of a single-object row.
     pub fn of_row(row: &Row) -> Self {
         Self {
             namespace: row.namespace.to_owned(),

@@ -1,4 +1,4 @@
-//! References between objects: who controls whom, and what an event is about.
+//! Metadata accessors, owner references and object references.
 
 use k8s_openapi::{
     api::core::v1::ObjectReference,
@@ -22,17 +22,17 @@ pub fn uid<K: Object>(object: &K) -> &str {
     object.metadata().uid.as_deref().unwrap_or("")
 }
 
-/// `metadata.resourceVersion` as a number, 0 if it is none.
+/// `metadata.resourceVersion` as a number, or 0 if it is missing or not numeric.
 pub fn revision(meta: &ObjectMeta) -> u64 {
     meta.resource_version.as_deref().and_then(|v| v.parse().ok()).unwrap_or(0)
 }
 
-/// Whether deletion has begun.
+/// Whether `metadata.deletionTimestamp` is set.
 pub fn is_terminating<K: Object>(object: &K) -> bool {
     object.metadata().deletion_timestamp.is_some()
 }
 
-/// The one owner that manages the object.
+/// Returns the object's controller owner reference, if any.
 pub fn controller_of(meta: &ObjectMeta) -> Option<&OwnerReference> {
     meta.owner_references.iter().flatten().find(|o| o.controller == Some(true))
 }
@@ -42,7 +42,7 @@ pub fn is_controlled_by(meta: &ObjectMeta, uid: &str) -> bool {
     controller_of(meta).is_some_and(|owner| owner.uid == uid)
 }
 
-/// The reference that makes `owner` the managing owner of a child.
+/// Builds a controller owner reference to `owner`.
 pub fn controller_reference<K: Object>(owner: &K) -> OwnerReference {
     OwnerReference {
         api_version: K::api_version(&()).into_owned(),
@@ -54,7 +54,7 @@ pub fn controller_reference<K: Object>(owner: &K) -> OwnerReference {
     }
 }
 
-/// What an event about the object refers to.
+/// Builds an `ObjectReference`, as used in events.
 pub fn object_reference<K: Object>(object: &K) -> ObjectReference {
     let meta = object.metadata();
     ObjectReference {

@@ -1,7 +1,8 @@
-//! Closes the gap between what the API stores and what the typed structs decode.
+//! Repairs stored objects that k8s-openapi cannot decode.
 //!
-//! Go reads a missing time or a null list as its zero value. k8s-openapi refuses them: a condition without
-//! `lastTransitionTime` would cost its whole object. The schema table says where such values are, for every kind.
+//! Go decodes a missing time or a null list as its zero value, but k8s-openapi rejects them, so one condition
+//! without `lastTransitionTime` would make the whole object undecodable. The schema table locates such values
+//! for every kind.
 
 use api::{
     GroupVersionKind,
@@ -13,7 +14,7 @@ use serde_json::{Map, Value};
 /// The zero value of Go's `time.Time`, in a form that both `Time` and `MicroTime` read.
 const ZERO_TIME: &str = "0001-01-01T00:00:00.000000Z";
 
-/// The object with zero values written out; `None` if it is not of a built-in kind.
+/// Returns the object with omitted zero values filled in, or `None` if its kind is not built in.
 pub(crate) fn repaired(body: &[u8]) -> Option<Vec<u8>> {
     let mut object = api::schema::parse_json(body).ok()?.value;
     let kind = GroupVersionKind::from_api_version(object["apiVersion"].as_str()?, object["kind"].as_str()?);
@@ -39,7 +40,7 @@ fn repair(table: &Table, ty: TypeId, value: &mut Value) {
             map.values_mut().for_each(|value| repair(table, *of, value));
         }
         (Shape::List { item, .. }, Value::Array(list)) => {
-            // Go does not look at what an embedded object, such as a claim template, calls itself.
+            // Go ignores the `apiVersion` and `kind` of an embedded object, such as a claim template.
             let is_embedded = table.field(*item, "metadata").is_some();
             for value in list {
                 if let Some(object) = value.as_object_mut().filter(|_| is_embedded) {

@@ -1,4 +1,4 @@
-//! Whether a toleration matches a taint, of a node or of a device.
+//! Matches tolerations against node and device taints.
 //!
 //! ```
 //! use k8s_openapi::api::core::v1::{Taint, Toleration};
@@ -13,27 +13,28 @@ use k8s_openapi::api::{
     resource::v1::{DeviceTaint, DeviceTaintRule, DeviceToleration},
 };
 
-/// Whether one of the tolerations matches the taint of a node.
+/// Returns whether any toleration matches a node taint.
 #[inline]
 pub fn tolerates(tolerations: &[Toleration], taint: &Taint) -> bool {
     tolerations.iter().any(|toleration| matches(toleration, taint))
 }
 
-/// Whether a toleration matches the taint of a node.
+/// Returns whether a toleration matches a node taint.
 #[inline]
 pub fn matches(toleration: &Toleration, taint: &Taint) -> bool {
     let Toleration { key, operator, value, effect, .. } = toleration;
     fields_match([key, operator, value, effect], &taint.key, &taint.value, &taint.effect)
 }
 
-/// Whether a toleration matches the taint of a device.
+/// Returns whether a toleration matches a device taint.
 #[inline]
 pub fn matches_device(toleration: &DeviceToleration, taint: &DeviceTaint) -> bool {
     let DeviceToleration { key, operator, value, effect, .. } = toleration;
     fields_match([key, operator, value, effect], &taint.key, &taint.value, &taint.effect)
 }
 
-/// Whether a rule puts its taint on a device. An empty selector selects all devices, and a rule without one selects none.
+/// Returns whether a rule taints a device. An empty selector matches all devices; a missing selector matches
+/// none.
 #[inline]
 pub fn selects_device(rule: &DeviceTaintRule, driver: &str, pool: &str, device: &str) -> bool {
     rule.spec.device_selector.as_ref().is_some_and(|selector| {
@@ -42,7 +43,8 @@ pub fn selects_device(rule: &DeviceTaintRule, driver: &str, pool: &str, device: 
     })
 }
 
-/// An empty key or effect of the toleration matches any, and an empty operator is `Equal`.
+/// Matches a toleration's fields against a taint. An empty key or effect is a wildcard, and an empty operator
+/// means `Equal`.
 #[inline]
 fn fields_match(toleration: [&Option<String>; 4], key: &str, value: &Option<String>, effect: &str) -> bool {
     let [wanted_key, operator, wanted_value, wanted_effect] =

@@ -1,36 +1,42 @@
-//! Requests for backups, moves and restores of local volumes, and their state.
+//! Request and state types for backing up, moving and restoring local volumes.
 //!
-//! Both are JSON annotations of the PersistentVolume, so that they change atomically with its node affinity.
+//! Requests and state are stored as JSON annotations on the PersistentVolume, so that they change atomically
+//! with its node affinity.
 
 use k8s_openapi::api::core::v1::PersistentVolume;
 use serde::{Deserialize, Serialize};
 
 use crate::volumes::annotation;
 
-/// Annotation of a PersistentVolume with a [`Request`]. The controller removes it when it starts the operation.
+/// PersistentVolume annotation that holds a [`Request`]. The controller removes it when the operation starts.
 pub const REQUEST: &str = "volumes.kontiki.io/request";
-/// Annotation of a PersistentVolume with its [`State`].
+/// PersistentVolume annotation that holds the volume's [`State`].
 pub const STATE: &str = "volumes.kontiki.io/state";
-/// Annotation of a new PersistentVolume with the VolumeSnapshot, in its claim's namespace, that it is yet to be filled from.
+/// Annotation on a new, unpopulated PersistentVolume. Names the source VolumeSnapshot, which is in the
+/// claim's namespace.
 pub const SOURCE: &str = "volumes.kontiki.io/source";
-/// Annotation of a PersistentVolume that comes from a cluster backup, until it has been compared with its [`Catalog`].
+/// Annotation that marks a PersistentVolume as restored from a cluster backup. Removed once the volume has
+/// been compared with its [`Catalog`].
 pub const RESTORED: &str = "volumes.kontiki.io/restored";
-/// Annotation of a claim or StorageClass with the time between backups, such as `15m`. `0` disables the schedule.
+/// PVC or StorageClass annotation that sets the backup interval, such as `15m`. `0` disables the schedule.
 pub const INTERVAL: &str = "volumes.kontiki.io/backup-interval";
-/// Annotation of a claim or StorageClass with the time for which backups are kept, such as `168h`.
+/// PVC or StorageClass annotation that sets the backup retention period, such as `168h`.
 pub const RETENTION: &str = "volumes.kontiki.io/backup-retention";
-/// Annotation of a claim or StorageClass. With `automatic`, the volume is restored elsewhere when its node is out of service.
+/// PVC or StorageClass annotation. If set to `automatic`, the volume is restored on another node when its
+/// node is out of service.
 pub const RECOVERY: &str = "volumes.kontiki.io/recovery";
 
 /// An administrator's request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Request {
-    /// Identifies the request in its [`Outcome`]. It is empty for operations that the controller starts itself.
+    /// Identifies the request in its [`Outcome`]. It is empty for operations that the controller starts
+    /// itself.
     #[serde(default)]
     pub id: String,
     /// The operation.
     pub verb: Verb,
-    /// The target of a move or restore. By default, a restore stays on a ready node, and otherwise the controller chooses.
+    /// The target node of a move or restore. If unset, a restore uses the current node if it is ready;
+    /// otherwise the controller chooses a node.
     pub node: Option<String>,
     /// The ID of the backup to restore, or a prefix of it. The default is the newest.
     pub snapshot: Option<String>,
@@ -64,7 +70,7 @@ pub struct State {
     pub outcome: Option<Outcome>,
     /// The result of the latest operation, if it failed.
     pub failure: Option<Outcome>,
-    /// Whether the cluster was restored, and no node has shown since that it has the data.
+    /// Whether no node has confirmed that it holds the data since a cluster restore.
     pub is_unconfirmed: bool,
     /// When the volume last switched to another copy, or the cluster was restored.
     pub switched: i64,
@@ -74,25 +80,26 @@ pub struct State {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Operation {
-    /// Increases with each operation. It is also the epoch of the copy that the operation creates.
+    /// The operation ID, which increases with each operation. Also used as the epoch of the copy that the
+    /// operation creates.
     pub id: u64,
-    /// The request that it serves.
+    /// The request being executed.
     pub request: Request,
-    /// Why it was started.
+    /// The reason that the operation was started.
     pub trigger: Trigger,
     /// The current step.
     pub step: Step,
-    /// When that step began.
+    /// The start time of the current step, in Unix seconds.
     pub since: i64,
     /// The node that held the volume at the start.
     pub from: String,
-    /// The node that holds it at the end.
+    /// The node that holds the volume after the operation.
     pub to: String,
     /// The repository that contains `backup`.
     pub repository: String,
     /// The snapshot that was created or is being restored.
     pub backup: Backup,
-    /// The UIDs of the pods that must terminate before the switch.
+    /// The UIDs of the pods that must terminate before the volume switches to its new copy.
     pub pods: Vec<String>,
 }
 
@@ -120,15 +127,16 @@ pub enum Step {
     Prepare,
     /// The source node uploads the data while pods run.
     Backup,
-    /// The target node downloads it.
+    /// The target node downloads the backup.
     Stage,
     /// New mounts are forbidden, and the controller lists the pods.
     Stop,
     /// Those pods terminate.
     Drain,
-    /// The source node uploads the changed blocks. If this step or the next fails, the move continues with `FinalBackup`.
+    /// The source node uploads the changed blocks. If this step or the next fails, the move continues with
+    /// `FinalBackup`.
     SendDelta,
-    /// The target node applies them, and the move continues with `Activate`.
+    /// The target node applies the changed blocks, and the move continues with `Activate`.
     ApplyDelta,
     /// The source node uploads the remaining changes.
     FinalBackup,
@@ -136,7 +144,7 @@ pub enum Step {
     Record,
     /// The target node downloads the remaining changes.
     FinalStage,
-    /// The volume has switched, and the target node puts its copy in place.
+    /// The volume now points to the target node, which activates its staged copy.
     Activate,
     /// The controller records the new node in the catalog and retires the old copy.
     Publish,
@@ -162,13 +170,14 @@ pub struct Outcome {
 pub struct Backup {
     /// The restic snapshot ID.
     pub snapshot: String,
-    /// When it was ordered, in seconds since 1970 UTC. It contains all earlier writes.
+    /// When the backup was requested, in Unix seconds. It contains all earlier writes.
     pub time: i64,
     /// The size of the data.
     pub bytes: u64,
 }
 
-/// The file `kontiki.json` in a volume's repository. Only servers write it, and it outlives the cluster's store.
+/// The file `kontiki.json` in a volume's repository. Only servers write it, and it outlives the cluster's
+/// store.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Catalog {
@@ -176,9 +185,9 @@ pub struct Catalog {
     pub claim: String,
     /// The epoch of the valid copy.
     pub epoch: u64,
-    /// The host name label of the node with that copy.
+    /// The hostname label of the node that holds the valid copy.
     pub node: String,
-    /// The path of that copy.
+    /// The path of the valid copy.
     pub path: String,
     /// The consistent backups, oldest first.
     pub backups: Vec<Backup>,
@@ -187,14 +196,15 @@ pub struct Catalog {
 }
 
 impl State {
-    /// Reads the state of a volume, which is the default before its first operation.
+    /// Parses a volume's state annotation. Returns the default state if the volume has had no operation yet.
     pub fn of(volume: &PersistentVolume) -> Result<Self, serde_json::Error> {
         annotation(&volume.metadata, STATE).map_or_else(|| Ok(Self::default()), serde_json::from_str)
     }
 }
 
 impl Operation {
-    /// The name of the current step's [`VolumeTask`](crate::volume_tasks::VolumeTask), which reports its progress.
+    /// The name of the current step's [`VolumeTask`](crate::volume_tasks::VolumeTask), which reports its
+    /// progress.
     pub fn task_name(&self, volume: &str) -> String {
         format!("{volume}-{}-{:?}", self.id, self.step).to_lowercase()
     }

@@ -1,7 +1,8 @@
 //! The contract between the volume backup controller and the node agents.
 //!
-//! A local volume can have copies on several nodes. Each copy has an epoch, and only the copy with the PersistentVolume's [`epoch`] may
-//! be mounted. The controller creates a [`VolumeTask`] for each step that a node must perform, and cancels it by deleting it.
+//! A local volume can have copies on several nodes. Each copy has an epoch, and only the copy with the
+//! PersistentVolume's [`epoch`] may be mounted. The controller creates a [`VolumeTask`] for each step that a
+//! node must perform, and cancels it by deleting it.
 
 use k8s_openapi::{
     ClusterResourceScope, Metadata, Resource, api::core::v1::PersistentVolume,
@@ -11,16 +12,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::volumes::annotation;
 
-/// Annotation of a Node whose agent runs tasks and honors [`EPOCH`] and [`HOLD`].
+/// Node annotation indicating that the agent runs volume tasks and honors [`EPOCH`] and [`HOLD`].
 pub const SUPPORTED: &str = "volumes.kontiki.io/tasks";
-/// The value of [`SUPPORTED`] if the agent also knows [`Action::SendDelta`] and [`Action::ApplyDelta`].
+/// The value of [`SUPPORTED`] if the agent also supports [`Action::SendDelta`] and [`Action::ApplyDelta`].
 pub const WITH_DELTAS: &str = "deltas";
-/// Annotation of a PersistentVolume with the epoch of its valid copy.
+/// PersistentVolume annotation that holds the epoch of the valid copy.
 pub const EPOCH: &str = "volumes.kontiki.io/epoch";
-/// Annotation of a PersistentVolume that forbids new mounts. Its value is the reason.
+/// PersistentVolume annotation that blocks new mounts. Its value is the reason.
 pub const HOLD: &str = "volumes.kontiki.io/hold";
 
-/// One step of a backup, move or restore, for one node. Running it twice is harmless.
+/// An idempotent step of a backup, move or restore, assigned to one node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct VolumeTask {
@@ -30,14 +31,14 @@ pub struct VolumeTask {
     kind: String,
     /// Standard object metadata.
     pub metadata: ObjectMeta,
-    /// The order, which never changes.
+    /// The requested work. Immutable.
     pub spec: Spec,
     /// The node's report.
     #[serde(default)]
     pub status: Status,
 }
 
-/// The order in a [`VolumeTask`].
+/// The spec of a [`VolumeTask`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Spec {
@@ -51,7 +52,7 @@ pub struct Spec {
     pub action: Action,
 }
 
-/// The work of a [`VolumeTask`].
+/// The action that a [`VolumeTask`] performs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "type")]
 pub enum Action {
@@ -60,28 +61,30 @@ pub enum Action {
         /// How concurrent writes are handled.
         mode: Mode,
     },
-    /// Makes the staged copy equal to a snapshot. The live copy is not touched.
+    /// Restores a snapshot into the staged copy. The live copy is not modified.
     Restore {
-        /// The repository, which is another volume's if the claim has a data source.
+        /// The source repository. It belongs to another volume if the claim has a data source.
         repository: String,
         /// The restic snapshot ID.
         snapshot: String,
     },
-    /// Waits until no pod uses the live copy, and uploads its changed blocks. The resulting snapshot is not a backup.
+    /// Waits until no pod uses the live copy, and uploads its changed blocks. The resulting snapshot is not a
+    /// backup.
     SendDelta {
         /// The ID of the snapshot that was staged.
         base: String,
     },
-    /// Writes those blocks to the staged copy, and verifies the result.
+    /// Writes the blocks uploaded by `SendDelta` to the staged copy, and verifies the result.
     ApplyDelta {
-        /// The ID of the snapshot with the blocks.
+        /// The ID of the snapshot that contains the changed blocks.
         snapshot: String,
     },
     /// Makes the staged copy the live one, and moves an older live copy to the trash.
     Activate,
     /// Moves a live copy with a lower epoch to the trash.
     Retire {
-        /// Whether the copy may have writes that exist nowhere else, so that it must not expire.
+        /// Whether the copy must not expire from the trash, because it may contain writes that exist nowhere
+        /// else.
         keep: bool,
     },
     /// Removes the staged copy.
@@ -91,7 +94,7 @@ pub enum Action {
 /// How a backup handles concurrent writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Mode {
-    /// Ignores them. The snapshot only shortens a later pass.
+    /// Ignores concurrent writes. The snapshot only speeds up a later pass.
     Live,
     /// Captures a single point in time while pods run.
     Consistent,
@@ -103,7 +106,7 @@ pub enum Mode {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Status {
-    /// How far the task is.
+    /// The task's current phase.
     pub phase: Phase,
     /// The reason for a failure.
     pub message: String,
@@ -118,14 +121,14 @@ pub struct Status {
 /// The life cycle of a [`VolumeTask`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Phase {
-    /// The node has not started it.
+    /// The node has not started the task.
     #[default]
     Pending,
-    /// The node has started it.
+    /// The task is running.
     Running,
-    /// Its result is durable.
+    /// The task has completed, and its result is durable.
     Succeeded,
-    /// The node has given up.
+    /// The task failed, and the node will not retry it.
     Failed,
 }
 

@@ -1,6 +1,7 @@
-//! Persistent volumes and claims: who asks for which, and what fits. Pure.
+//! Rules for matching PersistentVolumes to PersistentVolumeClaims.
 //!
-//! The rules are those of `component-helpers/storage/volume`. The binder, the scheduler and the node agent must agree on them.
+//! The rules match upstream's `component-helpers/storage/volume`. The binder, the scheduler and the node
+//! agent must agree on them.
 
 use std::sync::Arc;
 
@@ -18,42 +19,42 @@ use crate::{
     nodes, refs,
 };
 
-/// On a claim and a volume that name each other.
+/// Annotation that marks the binding of a PVC and a PV as complete.
 pub const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
-/// On whichever side was named by a controller and not by a person.
+/// Annotation on a PV or PVC whose binding was set by a controller instead of a user.
 pub const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
-/// On a claim: the node for which a volume is to be made.
+/// PVC annotation: the node for which to provision the volume.
 pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
-/// On a claim: who is asked to make a volume.
+/// PVC annotation: the provisioner that should create the volume.
 pub const PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
-/// On a volume that grows: what its claim had before.
+/// PV annotation during expansion: the claim's previous capacity.
 pub const PRE_RESIZE_CAPACITY: &str = "volume.alpha.kubernetes.io/pre-resize-capacity";
-/// On a volume: who made it.
+/// PV annotation: the provisioner that created the volume.
 pub const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 
-/// Where classes were named before there was a field.
+/// The legacy annotation that predates `storageClassName`.
 const BETA_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 const DEFAULT_CLASS: [&str; 2] =
     ["storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"];
 
-/// An annotation.
+/// Returns the value of an annotation, if set.
 pub fn annotation<'a>(metadata: &'a ObjectMeta, key: &str) -> Option<&'a str> {
     metadata.annotations.as_ref()?.get(key).map(String::as_str)
 }
 
-/// The class that a claim names; `None` if it leaves that to others, empty if it wants none.
+/// Returns a claim's storage class: `None` if unset, or empty if it explicitly requests no class.
 pub fn class_of_claim(claim: &PersistentVolumeClaim) -> Option<&str> {
     let named = claim.spec.as_ref().and_then(|spec| spec.storage_class_name.as_deref());
     annotation(&claim.metadata, BETA_CLASS).or(named)
 }
 
-/// The class that a volume belongs to, or empty.
+/// Returns the volume's storage class name, or an empty string.
 pub fn class_of_volume(volume: &PersistentVolume) -> &str {
     let named = volume.spec.as_ref().and_then(|spec| spec.storage_class_name.as_deref());
     annotation(&volume.metadata, BETA_CLASS).or(named).unwrap_or("")
 }
 
-/// The class of claims that name none: the newest of those that say so.
+/// Returns the default StorageClass. If several are marked as default, the newest wins.
 pub fn default_class(classes: &[Arc<StorageClass>]) -> Option<&Arc<StorageClass>> {
     let is_default = |class: &&Arc<StorageClass>| {
         DEFAULT_CLASS.iter().any(|key| annotation(&class.metadata, key) == Some("true"))
@@ -65,7 +66,7 @@ pub fn default_class(classes: &[Arc<StorageClass>]) -> Option<&Arc<StorageClass>
         .max_by(|a, b| created(a).cmp(&created(b)).then_with(|| refs::name(&***b).cmp(refs::name(&***a))))
 }
 
-/// Whether a volume names this claim. Without a UID it was reserved by hand.
+/// Whether the volume's `claimRef` refers to this claim. A reference without a UID is a manual pre-binding.
 pub fn is_bound_to(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
     let reference = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
     reference.is_some_and(|reference| {
@@ -76,7 +77,7 @@ pub fn is_bound_to(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> 
     })
 }
 
-/// Why a volume cannot serve a claim that asks for it by name.
+/// Returns why a volume cannot satisfy a claim that names it, or `None` if it can.
 pub fn mismatch(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Option<String> {
     if refs::is_terminating(volume) {
         return Some(format!("the volume is marked for deletion {:?}", refs::name(volume)));
@@ -91,8 +92,9 @@ pub fn mismatch(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Opt
     reasons.into_iter().find(|(applies, _)| *applies).map(|(_, why)| why.to_owned())
 }
 
-/// The best volume: one that names the claim, or else the smallest with the fewest access modes that is free. A delayed
-/// claim gets only what names it: the scheduler chooses the rest.
+/// Finds the best volume for a claim: a pre-bound one, or else the available one with the fewest access modes
+/// and then the smallest size. With delayed binding, only pre-bound volumes match, because the scheduler
+/// chooses among the rest.
 pub fn best<'v>(
     claim: &PersistentVolumeClaim,
     volumes: &'v [Arc<PersistentVolume>],
@@ -130,14 +132,14 @@ pub fn capacity(volume: &PersistentVolume) -> Quantity {
     capacity.and_then(|all| all.get("storage")?.0.parse().ok()).unwrap_or_default()
 }
 
-/// The size that a claim asks for.
+/// Returns a claim's storage request.
 pub fn requested(claim: &PersistentVolumeClaim) -> Quantity {
     let resources = claim.spec.as_ref().and_then(|spec| spec.resources.as_ref());
     let requests = resources.and_then(|resources| resources.requests.as_ref());
     requests.and_then(|all| all.get("storage")?.0.parse().ok()).unwrap_or_default()
 }
 
-/// Whether both are file systems, or both raw devices.
+/// Whether the volume and the claim have the same `volumeMode`.
 pub fn is_same_mode(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
     let of_volume = volume.spec.as_ref().and_then(|spec| spec.volume_mode.as_deref());
     let of_claim = claim.spec.as_ref().and_then(|spec| spec.volume_mode.as_deref());
@@ -155,14 +157,14 @@ fn has_access(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool 
     claim.spec.iter().flat_map(|spec| spec.access_modes.iter().flatten()).all(|mode| offered.contains(mode))
 }
 
-/// The size that a claim asks for, as it was written.
+/// Returns a claim's storage request as its original string.
 pub fn requested_text(claim: &PersistentVolumeClaim) -> &str {
     let resources = claim.spec.as_ref().and_then(|spec| spec.resources.as_ref());
     let requests = resources.and_then(|resources| resources.requests.as_ref());
     requests.and_then(|all| all.get("storage")).map_or("0", |size| size.0.as_str())
 }
 
-/// Whether binder and provisioner are done with a claim.
+/// Whether the claim names a volume and its binding is complete.
 pub fn is_fully_bound(claim: &PersistentVolumeClaim) -> bool {
     claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref()).is_some_and(|name| !name.is_empty())
         && annotation(&claim.metadata, BIND_COMPLETED).is_some()
@@ -175,7 +177,7 @@ pub fn reaches(volume: &PersistentVolume, labels: &Labels) -> bool {
     required.is_none_or(|selector| nodes::selects(selector, "", labels))
 }
 
-/// The claim behind a pod's volume. That of an ephemeral volume is named after pod and volume.
+/// Returns the PVC name for a pod's volume, including generic ephemeral volumes.
 pub fn claim_of(pod: &Pod, volume: &Volume) -> Option<String> {
     match &volume.persistent_volume_claim {
         Some(source) => Some(source.claim_name.clone()),
@@ -183,12 +185,12 @@ pub fn claim_of(pod: &Pod, volume: &Volume) -> Option<String> {
     }
 }
 
-/// The name of the claim that is made for an ephemeral volume of a pod.
+/// Returns the name of the PVC created for a pod's ephemeral volume.
 pub fn ephemeral_claim(pod: &str, volume: &str) -> String {
     format!("{pod}-{volume}")
 }
 
-/// Refuses a claim that has the name of a pod's ephemeral volume but was not made for it.
+/// Checks that an ephemeral volume's PVC is owned by the pod, given as `(namespace, name, UID)`.
 pub fn check_owner(claim: &PersistentVolumeClaim, pod: (&str, &str, &str)) -> Result<(), api::Invalid> {
     let (namespace, name, uid) = pod;
     if refs::is_controlled_by(&claim.metadata, uid) {

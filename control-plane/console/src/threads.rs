@@ -1,4 +1,4 @@
-//! Work that takes too long for the threads that serve.
+//! Runs work that would block the async runtime.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use tokio::sync::Semaphore;
 
 use crate::limits;
 
-/// A few threads, which work waits for in turn. Clones share them.
+/// A concurrency limit for blocking tasks, shared between clones.
 #[derive(Clone)]
 pub(crate) struct Threads(Arc<Semaphore>);
 
@@ -16,7 +16,8 @@ impl Threads {
         Self(Arc::new(Semaphore::new(limits::THREADS_MAX)))
     }
 
-    /// Work that has begun keeps its turn to its end, also when nobody waits for it any more.
+    /// Runs `work` on a blocking thread. Once started, it holds its permit until it finishes, even if the
+    /// caller is canceled.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,

@@ -1,7 +1,8 @@
-//! Objects of any kind, for controllers that only ask which exist, who owns them, and whether they end.
+//! Metadata-only access to objects of any kind, for controllers that need only existence, ownership and
+//! deletion state.
 //!
-//! Kinds with many objects are read from the cache that their own controllers have. A second one would receive, decode and
-//! hold each object again.
+//! For kinds with many objects, this module reuses the informer cache of the kind's own controller. A second
+//! cache would receive, decode and store each object again.
 
 use std::sync::Arc;
 
@@ -25,7 +26,7 @@ use serde::Deserialize;
 
 use crate::{packed, pods};
 
-/// All objects of a resource.
+/// Returns a cache of all objects of a resource.
 pub(crate) fn follow(informers: &Informers, resource: &GroupVersionResource) -> Arc<dyn BareCache> {
     match (resource.group.as_str(), resource.resource.as_str()) {
         ("", "pods") => Arc::new(pods::follow(informers)),
@@ -43,33 +44,33 @@ pub(crate) fn follow(informers: &Informers, resource: &GroupVersionResource) -> 
     }
 }
 
-/// An object of any kind.
+/// Type-erased access to an object's metadata.
 pub(crate) trait Bare: Send + Sync {
-    /// Its metadata. Labels and annotations may be left out.
+    /// Returns the metadata. Labels and annotations may be omitted.
     fn bare(&self) -> &ObjectMeta;
 }
 
-/// Is called with the metadata before and after a change.
+/// A callback that receives the metadata before and after a change.
 pub(crate) type Handler = Box<dyn Fn(Option<&ObjectMeta>, Option<&ObjectMeta>) + Send + Sync>;
 
-/// An [`Informer`] of any kind.
+/// A type-erased [`Informer`].
 #[async_trait]
 pub(crate) trait BareCache: Send + Sync {
-    /// One object.
+    /// Looks up an object by namespace and name.
     fn object(&self, namespace: &str, name: &str) -> Option<Arc<dyn Bare>>;
-    /// The objects of a namespace.
+    /// Returns the keys of the objects in a namespace.
     fn keys_in(&self, namespace: &str) -> Vec<ObjectKey>;
     /// The UIDs of all objects.
     fn uids(&self) -> Vec<String>;
-    /// The objects that name this UID among their owners.
+    /// Returns the keys of the objects with an owner reference to this UID.
     fn dependents(&self, uid: &str) -> Vec<ObjectKey>;
-    /// As [`Informer::revision`].
+    /// See [`Informer::revision`].
     fn seen_revision(&self) -> u64;
-    /// As [`Informer::is_stopped`].
+    /// See [`Informer::is_stopped`].
     fn has_stopped(&self) -> bool;
-    /// As [`Informer::on_change`].
+    /// See [`Informer::on_change`].
     fn subscribe(&self, handler: Handler);
-    /// As [`Informer::wait_synced`].
+    /// See [`Informer::wait_synced`].
     async fn synced(&self);
 }
 
@@ -116,7 +117,8 @@ impl<K: Cached> BareCache for Informer<K> {
     }
 }
 
-/// The metadata of an object. In a cache it has no labels and no annotations, which are most of its size.
+/// An object reduced to its metadata. The cache also drops labels and annotations, which account for most of
+/// the size.
 #[derive(Debug, Deserialize)]
 pub(crate) struct BareObject {
     #[serde(default)]

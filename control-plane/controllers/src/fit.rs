@@ -1,4 +1,5 @@
-//! Whether a pod may be on a node: taints, node selectors and affinity. Pure.
+//! Checks a pod against a node's taints and labels: tolerations, node selectors and affinity. Performs no
+//! I/O.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,8 @@
-//! Finds objects by their labels, and selectors by the labels that they select, without a scan of the namespace.
+//! Indexes that avoid scanning a namespace. One finds the objects that have given labels, and the other finds
+//! the selectors that match given labels.
 //!
-//! An object has one entry for each label and one for its namespace. A selector has one of these entries, which
-//! everything that it selects must have. Both lookups answer candidates: the caller still has to match them.
+//! An object has one index entry per label and one for its namespace. A selector is indexed under one entry
+//! that every matching object must have. Both lookups return candidates, which the caller must still match.
 
 use std::sync::Arc;
 
@@ -10,19 +11,21 @@ use client::{Informer, informer::Cached, labels::Labels};
 /// Name of the index of objects by their selector.
 pub(crate) const BY_SELECTOR: &str = "selector";
 
-/// The entries of an object with these labels.
+/// Returns the index entries for an object with these labels.
 pub(crate) fn entries(namespace: &str, labels: Option<&Labels>) -> Vec<String> {
     let of_labels = labels.into_iter().flatten().map(|label| entry(namespace, label));
     of_labels.chain([namespace.to_owned()]).collect()
 }
 
-/// The entry of a selector that requires these labels. The longest is taken, as the most likely to be rare.
+/// Returns the index entry for a selector that requires these labels. Uses the longest value, which is likely
+/// the most selective.
 pub(crate) fn selector_entry(namespace: &str, required: Option<&Labels>) -> Vec<String> {
     let longest = required.into_iter().flatten().max_by_key(|(_, value)| value.len());
     vec![longest.map_or_else(|| namespace.to_owned(), |label| entry(namespace, label))]
 }
 
-/// The objects in an index of [`entries`] that have the rarest of the required labels.
+/// Returns the objects that have the least common of the required labels. `index` must be built from
+/// [`entries`].
 pub(crate) fn labeled<K: Cached>(
     informer: &Informer<K>,
     index: &'static str,
@@ -34,7 +37,7 @@ pub(crate) fn labeled<K: Cached>(
     rarest.map(|entry| informer.by_index(index, &entry)).unwrap_or_default()
 }
 
-/// The objects in the index [`BY_SELECTOR`] whose selector may select these labels.
+/// Returns the objects whose selector may match these labels, using the [`BY_SELECTOR`] index.
 pub(crate) fn selecting<K: Cached>(
     informer: &Informer<K>,
     namespace: &str,

@@ -1,52 +1,52 @@
-//! The reconciliation loops of the control plane, each a plugin: see [`all`] and [`generic`].
+//! The control plane's controllers, implemented as plugins. See [`all`] and [`generic`].
 //!
-//! Each controller takes keys, reads what it owns from shared informers, decides in a pure `plan`, and writes
-//! through a client whose every write carries the fence of the elected leader. They behave as
-//! kube-controller-manager's do, as far as users of kubectl can see. Each declares its rights beside its `start`.
+//! Each controller dequeues keys, reads from shared informers, decides in a pure `plan` function, and writes
+//! through a client that adds the elected leader's fencing token to every write. User-visible behavior
+//! matches kube-controller-manager. Each controller declares its permissions next to its `start` function.
 //!
-//! | controller | owns |
+//! | Controller | Manages |
 //! |---|---|
 //! | `deployment` | ReplicaSets of Deployments, one per revision |
 //! | `replicaset`, `replicationcontroller` | Pods of ReplicaSets and of ReplicationControllers |
 //! | `daemonset` | Pods of DaemonSets and their revisions |
-//! | `statefulset` | numbered Pods of StatefulSets, their claims and revisions |
-//! | `job` | Pods of Jobs, and finished Jobs whose time is over (upstream's `ttl-after-finished`) |
+//! | `statefulset` | Pods, PVCs and revisions of StatefulSets |
+//! | `job` | Pods of Jobs, and finished Jobs whose TTL has expired (upstream's `ttl-after-finished`) |
 //! | `cronjob` | Jobs of CronJobs |
-//! | `disruption` | how many pods may be evicted under a budget |
-//! | `horizontalpodautoscaling` | the size of what HorizontalPodAutoscalers name |
-//! | `podgc` | pods nobody else removes |
+//! | `disruption` | the status of PodDisruptionBudgets |
+//! | `horizontalpodautoscaling` | the replica count of HorizontalPodAutoscaler targets |
+//! | `podgc` | terminated and orphaned pods |
 //! | `endpointslice` | EndpointSlices of Services, and their Endpoints (upstream's `endpoint`) |
-//! | `endpointslicemirroring` | EndpointSlices of Endpoints that people write themselves |
-//! | `service` | addresses of Services of type LoadBalancer, of the nodes or from pools |
+//! | `endpointslicemirroring` | EndpointSlices for user-managed Endpoints |
+//! | `service` | LoadBalancer Service addresses, taken from nodes or pools |
 //! | `ingress-status`, `gateway-status` | statuses of Ingresses and of the Gateway API; the Services of Gateways |
 //! | `traffic-claims` | which namespace holds which port, address and host name |
 //! | `service-cidr-controller` | the condition `Ready` of ServiceCIDRs, and the finalizer of those in use |
-//! | `nodelifecycle` | conditions, taints and pods of nodes that fall silent (also upstream's `taint-eviction-controller`) |
+//! | `nodelifecycle` | conditions, taints and pods of unresponsive nodes (also upstream's `taint-eviction-controller`) |
 //! | `nodeipam` | the pod CIDR of each node |
 //! | `node-departure` | the Nodes of machines that leave |
-//! | `ttl` | how long kubelets may keep Secrets and ConfigMaps |
-//! | `persistentvolume-binder` | the binding of claims and volumes, and what becomes of both |
-//! | `persistentvolume-expander` | the growth of volumes whose claims ask for more |
-//! | `attachdetach` | VolumeAttachments, and which volumes nodes are told that they have |
+//! | `ttl` | how long kubelets may cache Secrets and ConfigMaps |
+//! | `persistentvolume-binder` | the binding and lifecycle of PVCs and PVs |
+//! | `persistentvolume-expander` | volume expansion |
+//! | `attachdetach` | VolumeAttachments, and `status.volumesAttached` of Nodes |
 //! | `local-volume` | local persistent volumes |
 //! | `ephemeral-volume` | claims for the generic ephemeral volumes of pods |
-//! | `pvc-protection`, `pv-protection`, `volumeattributesclass-protection-controller` | the finalizers of what is in use |
+//! | `pvc-protection`, `pv-protection`, `volumeattributesclass-protection-controller` | finalizers that protect objects in use |
 //! | `resource-claim-controller` | ResourceClaims from templates, and the release of their devices |
 //! | `device-taint-eviction-controller` | pods whose devices are tainted, and the status of DeviceTaintRules |
-//! | `namespace` | the content of namespaces that end |
+//! | `namespace` | the content of terminating namespaces |
 //! | `serviceaccount`, `root-ca-cert-publisher` | the default account and the root certificate of each namespace |
-//! | `serviceaccount-token` | the content of Secrets that hold a token of a service account |
+//! | `serviceaccount-token` | the data of service account token Secrets |
 //! | `csrapproving`, `csrsigning`, `csrcleaner` | CertificateSigningRequests for the cluster's signers |
-//! | `podcertificaterequest-cleaner-controller` | PodCertificateRequests that are old |
+//! | `podcertificaterequest-cleaner-controller` | old PodCertificateRequests |
 //! | `kube-apiserver-serving-clustertrustbundle-publisher-controller` | the ClusterTrustBundle with the cluster CA |
-//! | `storage-version-migrator-controller` | StorageVersionMigrations, and `storedVersions` of the definitions that they name |
+//! | `storage-version-migrator-controller` | StorageVersionMigrations, and `storedVersions` of the migrated CRDs |
 //! | `bootstrapsigner`, `tokencleaner` | signatures of `cluster-info`, and bootstrap tokens that have expired |
-//! | `clusterrole-aggregation` | rules of ClusterRoles that collect those of others |
-//! | `resourcequota` | what is enforced and used of ResourceQuotas |
+//! | `clusterrole-aggregation` | the rules of aggregated ClusterRoles |
+//! | `resourcequota` | the enforced limits and usage of ResourceQuotas |
 //! | `garbagecollector` | objects whose owners are gone |
 //!
-//! Invariants: children are matched by their owner's UID; a pass after a crash is an ordinary pass; no write
-//! happens without leadership (C4); every pass bounds what it writes (`limits`).
+//! Invariants: children are matched by their owner's UID; crash recovery is an ordinary reconcile; no write
+//! happens without leadership (C4); every reconcile performs a bounded number of writes (`limits`).
 
 mod attachdetach;
 mod bare;

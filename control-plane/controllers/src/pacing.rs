@@ -1,8 +1,8 @@
-//! Which changes may wait a moment, so that one write reports many.
+//! Delays non-urgent changes, so that they are batched into one write.
 //!
-//! While the pods of a workload start or stop, each of their steps would rewrite the status of the ReplicaSet and of the
-//! Deployment, an EndpointSlice and the Endpoints. Such steps are collected for [`limits::PROGRESS_DELAY`]. The step
-//! with which the last pod is through does not wait, and neither does the loss of a pod.
+//! While a workload's pods start or stop, each pod update would rewrite the ReplicaSet and Deployment
+//! statuses, an EndpointSlice and the Endpoints. Such updates are batched for [`limits::PROGRESS_DELAY`]. The
+//! last pod's final transition and the loss of a pod are never delayed.
 
 use client::{
     Informer, ObjectKey, Queue,
@@ -15,8 +15,8 @@ use crate::{
     pods::{self, Pod},
 };
 
-/// Puts the keys that the change of a pod concerns into a queue. Until the first pass it does nothing: each object of the
-/// controller's own kind is waiting for one anyway, and the first list has all pods of the cluster.
+/// Enqueues the keys affected by each pod change. Ignores changes before the first reconcile: all workloads
+/// are already queued, and the initial list contains every pod in the cluster.
 pub(crate) fn enqueue_pods(
     informer: &Informer<Pod>,
     queue: &Queue<ObjectKey>,
@@ -35,8 +35,8 @@ pub(crate) fn enqueue_pods(
     });
 }
 
-/// Puts the keys of changed workloads into their controller's queue. A new status is nearly always the controller's own.
-/// A pass for it would write the next one at once, for as long as pods change.
+/// Enqueues changed workloads. Status updates are delayed, because they are nearly always the controller's
+/// own, and reconciling immediately would write statuses back to back while pods change.
 pub(crate) fn enqueue_workloads<K: Cached>(informer: &Informer<K>, queue: &Queue<ObjectKey>) {
     let queue = queue.clone();
     informer.on_change(move |change| {
@@ -48,8 +48,9 @@ pub(crate) fn enqueue_workloads<K: Cached>(informer: &Informer<K>, queue: &Queue
     });
 }
 
-/// Puts a key into a queue, after a moment if it may wait. Nothing waits before the first pass: the keys of the first list would come
-/// back as changes, and real changes would queue behind them.
+/// Enqueues a key, with a delay if `may_wait` is set. Keys are never delayed before the first reconcile.
+/// Otherwise, keys from the initial list would arrive late, be treated as new changes, and be processed ahead
+/// of real changes.
 pub(crate) fn add(queue: &Queue<ObjectKey>, key: ObjectKey, may_wait: bool) {
     if may_wait && queue.metrics().started > 0 {
         queue.add_after(key, limits::PROGRESS_DELAY);
@@ -58,7 +59,7 @@ pub(crate) fn add(queue: &Queue<ObjectKey>, key: ObjectKey, may_wait: bool) {
     }
 }
 
-/// Whether the pod only went on with its start, or with its end.
+/// Returns whether the change is a routine step in the pod's startup or termination.
 fn is_progress(change: &Change<Pod>) -> bool {
     match (change.old.as_deref(), change.new.as_deref()) {
         (None, new) => new.is_some_and(pods::is_active),

@@ -1,7 +1,7 @@
-//! Deployments, ReplicaSets and ReplicationControllers as the caches keep them: encoded.
+//! Caches Deployments, ReplicaSets and ReplicationControllers in encoded form.
 //!
-//! Decoded, each takes some 8 kB, most of it for the fields that its pod template does not have. They are many, and one
-//! is read only when it is reconciled.
+//! A decoded object takes about 8 kB, mostly for unset pod template fields. These objects are numerous, and
+//! each is read only when it is reconciled.
 
 use std::marker::PhantomData;
 
@@ -24,7 +24,7 @@ use serde::{
 };
 use serde_json::value::RawValue;
 
-/// A kind with a size and a selector.
+/// A kind with a replica count and a selector.
 pub(crate) trait Workload: Object + k8s_openapi::Resource {
     /// The type of `spec.selector`.
     type Selector: DeserializeOwned;
@@ -45,9 +45,9 @@ struct Spec<S> {
     selector: Option<S>,
 }
 
-/// One object, with the few fields that are read for the changes of others.
+/// An encoded object, plus the few decoded fields needed to handle changes to other objects.
 pub(crate) struct Packed<K> {
-    /// Without labels and annotations.
+    /// The metadata, without labels and annotations.
     pub(crate) metadata: ObjectMeta,
     pub(crate) replicas: Option<i32>,
     required_labels: Box<[(String, String)]>,
@@ -55,18 +55,18 @@ pub(crate) struct Packed<K> {
     kind: PhantomData<fn() -> K>,
 }
 
-/// All objects of a kind.
+/// Returns the informer for a workload kind.
 pub(crate) fn follow<K: Workload>(informers: &Informers) -> Informer<Packed<K>> {
     informers.custom(&typed::resource_of::<K>(), Selection::default())
 }
 
 impl<K: Workload> Packed<K> {
-    /// The whole object.
+    /// Decodes the full object.
     pub(crate) fn unpack(&self) -> Result<K, Error> {
         typed::decode(self.encoded.get().as_bytes())
     }
 
-    /// Whether the labels are all that its selector requires. Its expressions may still refuse them.
+    /// Returns whether the labels satisfy the selector's `matchLabels`. Does not evaluate `matchExpressions`.
     pub(crate) fn may_select(&self, labels: Option<&Labels>) -> bool {
         self.required_labels.iter().all(|(key, value)| labels.and_then(|all| all.get(key)) == Some(value))
     }

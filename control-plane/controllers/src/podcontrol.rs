@@ -1,4 +1,4 @@
-//! Creating and deleting the pods of an owner, with the events kubectl users know.
+//! Creates and deletes an owner's pods, and records the same events as upstream.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ pub(crate) struct PodControl {
     pub(crate) expectations: Expectations,
 }
 
-/// A pod of an owner from its template, named by the server.
+/// Builds an owned pod from a template, using `generateName`.
 pub(crate) fn from_template<O: Object>(owner: &O, template: &PodTemplateSpec) -> KubePod {
     let meta = template.metadata.clone().unwrap_or_default();
     let metadata = ObjectMeta {
@@ -36,8 +36,8 @@ pub(crate) fn from_template<O: Object>(owner: &O, template: &PodTemplateSpec) ->
 }
 
 impl PodControl {
-    /// Creates `count` pods in batches that double in size and stops at the first failure. Answers how many were made.
-    /// Each pod is built when its turn comes: a template can be large, and a quota may refuse the first.
+    /// Creates `count` pods in batches that double in size, stopping at the first failure. Returns the number
+    /// created. Pods are built lazily, because a template can be large and a quota may reject the first pod.
     pub(crate) async fn create<O: Object>(
         &self,
         owner: &O,
@@ -46,7 +46,7 @@ impl PodControl {
     ) -> Result<usize, Error> {
         let key = ObjectKey::of(owner.metadata());
         let (mut made, mut batch) = (0, limits::SLOW_START_FIRST);
-        // The pods of a ReplicaSet are all equal, so they share one encoding.
+        // A ReplicaSet's pods are identical, so reuse the encoded body.
         let (mut previous, mut body) = (None::<Box<KubePod>>, Bytes::new());
         while made < count {
             let end = count.min(made + batch);
@@ -80,7 +80,7 @@ impl PodControl {
         Ok(made)
     }
 
-    /// Deletes pods; one that is gone already counts as deleted.
+    /// Deletes pods, ignoring any that no longer exist.
     pub(crate) async fn delete<O: Object>(&self, owner: &O, pods: &[Arc<Pod>]) -> Result<(), Error> {
         let key = ObjectKey::of(owner.metadata());
         for batch in pods.chunks(limits::BATCH_WRITES) {
@@ -114,7 +114,7 @@ impl PodControl {
     }
 }
 
-/// What the API said, without what we were doing.
+/// Returns the API's error message without the operation context.
 pub(crate) fn why(error: &Error) -> String {
     error.status().map_or_else(|| chain(error), |status| status.message.clone())
 }

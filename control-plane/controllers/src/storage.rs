@@ -1,4 +1,4 @@
-//! The links between claims, volumes and nodes that the volume controllers follow.
+//! Resolves references between claims, volumes and nodes for the volume controllers.
 
 use client::{ObjectKey, volumes};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};

@@ -1,11 +1,11 @@
-//! Pod templates: when two are the same, and a short name for one. Pure.
+//! Pod template comparison and hashing.
 
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use serde_json::Value;
 
-/// The label that ReplicaSets of Deployments carry; it is no part of a template.
+/// The label on a Deployment's ReplicaSets. It is ignored when comparing templates.
 pub(crate) const HASH_LABEL: &str = "pod-template-hash";
-/// Letters of a hash: no vowels, so that no words appear. Upstream's.
+/// The hash alphabet, as upstream. It has no vowels, to avoid forming words.
 const LETTERS: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";
 
 /// A short stable hash of the template and the number of collisions so far (FNV-1a, 32 bits).
@@ -16,8 +16,8 @@ pub(crate) fn template_hash(template: &PodTemplateSpec, collisions: Option<i32>)
     hash.to_string().bytes().map(|digit| char::from(LETTERS[usize::from(digit) % LETTERS.len()])).collect()
 }
 
-/// Whether two templates have the same [`comparable`] form. Building that form of a spec is expensive, and rarely needed: the specs
-/// are usually identical, or differ in an image.
+/// Returns whether two templates have the same [`comparable`] form. Normalizing a spec is expensive and
+/// rarely needed, because specs are usually identical or differ in a container image.
 pub(crate) fn is_same(a: &PodTemplateSpec, b: &PodTemplateSpec) -> bool {
     let metadata = |template: &PodTemplateSpec| {
         comparable(&PodTemplateSpec { metadata: template.metadata.clone(), spec: None })
@@ -31,7 +31,7 @@ fn images(template: &PodTemplateSpec) -> impl Iterator<Item = Option<&str>> {
     template.spec.iter().flat_map(|spec| &spec.containers).map(|container| container.image.as_deref())
 }
 
-/// The template as a tree without the hash label, and without the difference between absent and empty.
+/// Converts the template to JSON without the hash label, nulls and empty lists.
 fn comparable(template: &PodTemplateSpec) -> Value {
     let mut tree = serde_json::to_value(template).expect("a decoded template encodes");
     if let Some(labels) = tree.pointer_mut("/metadata/labels").and_then(Value::as_object_mut) {
@@ -52,7 +52,7 @@ fn prune(tree: &mut Value) {
     }
 }
 
-/// Absent and empty lists are the same to the API; an empty object is a choice (`emptyDir: {}`).
+/// The API treats empty lists as absent. An empty object is significant, as in `emptyDir: {}`.
 fn is_empty(value: &Value) -> bool {
     value.is_null() || value.as_array().is_some_and(Vec::is_empty)
 }

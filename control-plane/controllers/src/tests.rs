@@ -1,4 +1,4 @@
-//! Whole controllers on an API server in memory, with a kubelet that only makes pods ready.
+//! Integration tests against an in-memory API server, with a fake kubelet that only marks pods as ready.
 
 mod attachments;
 mod bootstrap_tokens;
@@ -79,7 +79,7 @@ impl Cluster {
         }
     }
 
-    /// Binds pods, makes them ready, and finishes those that are deleted.
+    /// Starts a fake kubelet that binds pods, marks them ready, and removes terminating pods.
     fn with_kubelet(self) -> Self {
         let (mut revisions, client) = (self.objects.revisions(), self.client.clone());
         let work = async move {
@@ -129,7 +129,7 @@ impl Cluster {
         self.client.list::<Pod>("ns", "").await.unwrap()
     }
 
-    /// Waits until the Deployment's rollout is what `kubectl rollout status` calls complete, of this image.
+    /// Waits until this image has rolled out, by the criteria of `kubectl rollout status`.
     async fn rolled_out(&self, replicas: i32, image: &str) -> Deployment {
         self.wait("the rollout to finish", async |c| {
             let d = c.client.find::<Deployment>("ns", "web").await.unwrap()?;
@@ -150,7 +150,7 @@ impl Cluster {
         tokio::time::timeout(deadline, found).await.unwrap_or_else(|_| panic!("waited for {what}"))
     }
 
-    /// A task that ends as soon as something holds of the pods.
+    /// Spawns a task that finishes once the pods satisfy `check`.
     fn watch_pods(&self, check: fn(&[Pod]) -> bool) -> tokio::task::JoinHandle<()> {
         let (mut revisions, client) = (self.objects.revisions(), self.client.clone());
         tokio::spawn(async move {
@@ -228,7 +228,7 @@ async fn a_write_refused_for_a_lost_fence_changes_nothing() {
     assert!(objects.list(&all, &Default::default()).await.unwrap().items.is_empty());
 }
 
-/// What the controllers keep of a pod.
+/// Converts a pod to the controllers' cached form.
 fn cached(pod: &Pod) -> pods::Pod {
     serde_json::from_value(json!(pod)).unwrap()
 }

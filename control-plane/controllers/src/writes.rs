@@ -1,4 +1,4 @@
-//! Writes that are conditional on an object as a controller saw it.
+//! Writes with preconditions on the observed object.
 
 use api::objects::PatchType;
 use client::{Client, Error, Object, refs, typed::Deletion};

@@ -1,50 +1,50 @@
-//! Who may do what, asked by expressions.
+//! Authorization checks from CEL expressions.
 
 use std::fmt;
 
-/// What decides. It is called while an expression runs, so it must neither block nor take long.
+/// Decides authorization checks. It is called during evaluation, so it must be fast and must not block.
 pub trait Authorizer: Sync {
-    /// Decides about `check` for the user of the request, or for the service account that the check names.
+    /// Authorizes `check` for the requesting user, or for the service account that the check specifies.
     fn authorize(&self, check: &Check<'_>, verb: &str) -> Decision;
 }
 
-/// The answer of an [`Authorizer`].
+/// The result of an [`Authorizer`] check.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Decision {
-    /// Whether it is allowed.
+    /// Whether the action is allowed.
     pub allowed: bool,
-    /// Why.
+    /// The reason for the decision.
     pub reason: String,
-    /// What went wrong while deciding, if something did.
+    /// The error that occurred during authorization, if any.
     pub error: Option<String>,
 }
 
-/// A question in the making.
+/// An authorization check that an expression builds step by step.
 #[derive(Clone)]
 pub struct Check<'a> {
     pub(crate) authorizer: &'a dyn Authorizer,
     pub(crate) stage: Stage,
-    /// Namespace and name of the service account that is asked about, instead of the user of the request.
+    /// The namespace and name of a service account to check instead of the requesting user.
     pub service_account: Option<(String, String)>,
-    /// A path of the API that is no resource, such as `/healthz`.
+    /// A non-resource path, such as `/healthz`.
     pub path: Option<String>,
     /// Group of the resource.
     pub group: String,
-    /// Resource, in plural.
+    /// The plural resource name.
     pub resource: String,
-    /// Such as `status`.
+    /// The subresource, such as `status`.
     pub subresource: String,
     /// Namespace of the resource.
     pub namespace: String,
     /// Name of the object.
     pub name: String,
-    /// Restricts a list.
+    /// The field selector of a collection request.
     pub field_selector: String,
-    /// Restricts a list.
+    /// The label selector of a collection request.
     pub label_selector: String,
 }
 
-/// How far the question has come; each stage is a type of its own to the checker.
+/// The builder stage of a check. Each stage is a distinct CEL type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
     Authorizer,
@@ -76,7 +76,7 @@ impl<'a> Check<'a> {
         }
     }
 
-    /// A question about a resource, to which an expression only adds the verb.
+    /// Creates a resource check, for which an expression only supplies the verb.
     pub fn resource(authorizer: &'a dyn Authorizer, group: &str, resource: &str) -> Self {
         let (group, resource) = (group.to_owned(), resource.to_owned());
         Self { stage: Stage::Resource, group, resource, ..Self::new(authorizer) }

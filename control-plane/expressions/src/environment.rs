@@ -1,11 +1,11 @@
-//! What an expression may name.
+//! The compilation environment of an expression.
 
 use crate::library::MUTATIONS_ONLY;
 use crate::syntax::Macros;
 use crate::types::Type;
 
-/// The variables that an expression may use, with their types, and what else it may name besides the language and
-/// Kubernetes' functions.
+/// The variable declarations and optional features available to an expression, in addition to CEL and the
+/// Kubernetes libraries.
 #[derive(Clone, Debug, Default)]
 pub struct Environment {
     pub(crate) variables: Vec<(String, Type)>,
@@ -14,12 +14,12 @@ pub struct Environment {
 }
 
 impl Environment {
-    /// No variables.
+    /// Creates an environment without variables.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Declares one more variable. A later one hides an earlier one of the same name.
+    /// Declares a variable, replacing any earlier one of the same name.
     #[must_use]
     pub fn variable(mut self, name: &str, of: Type) -> Self {
         self.variables.retain(|(known, _)| known != name);
@@ -27,14 +27,15 @@ impl Environment {
         self
     }
 
-    /// Allows `Object{..}`, `JSONPatch{..}` and `jsonpatch.escapeKey()`, as MutatingAdmissionPolicy has them.
+    /// Enables `Object{..}`, `JSONPatch{..}` and `jsonpatch.escapeKey()` for MutatingAdmissionPolicy.
     #[must_use]
     pub fn with_mutations(mut self) -> Self {
         self.mutations = true;
         self
     }
 
-    /// Allows `cel.bind(name, value, expression)`, as selectors of devices have it. Rules and policies do not.
+    /// Enables `cel.bind(name, value, expression)`, which device selectors support but validation rules and
+    /// policies do not.
     #[must_use]
     pub fn with_bind(mut self) -> Self {
         self.bindings = true;
@@ -53,7 +54,7 @@ impl Environment {
         self.variables.iter().position(|(known, _)| known == name)
     }
 
-    /// The type of a variable, or of the name of a type.
+    /// Returns the type of an identifier: a variable or a type name.
     pub(crate) fn type_of(&self, name: &str) -> Option<Type> {
         if let Some(position) = self.position(name) {
             return Some(self.variables[position].1.checked());
@@ -79,7 +80,7 @@ impl Environment {
         Some(Type::kind(of))
     }
 
-    /// The type of `Name{..}`.
+    /// Resolves the type of an object literal such as `Name{..}`.
     pub(crate) fn record(&self, name: &str) -> Option<Type> {
         match name {
             _ if !self.mutations => None,

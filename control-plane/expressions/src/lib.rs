@@ -1,8 +1,8 @@
-//! CEL as Kubernetes v1.36 uses it: rules of custom resources (`x-kubernetes-validations`), admission policies, match
-//! conditions of webhooks.
+//! CEL as used in Kubernetes v1.36: custom resource validation rules (`x-kubernetes-validations`), admission
+//! policies and webhook match conditions.
 //!
-//! An expression comes from a user and runs within every write. So it is checked when it is written, in upstream's
-//! words, and it ends in bounded time and memory, whatever it says.
+//! Expressions are user input and run on every write. They are therefore type-checked up front, and always
+//! evaluate in bounded time and memory. Type errors have the same messages as in Kubernetes.
 //!
 //! ```text
 //! text --syntax--> tree --check--> types --cost--> estimate
@@ -20,37 +20,39 @@
 //!
 //! let object = json!({"replicas": 3});
 //! let mut budget = Budget::new(Budget::OBJECT);
-//! let answer = rule.evaluate(&Bindings::new().json("self", &object), &mut budget)?;
-//! assert_eq!(answer.as_bool(), Some(true));
+//! let result = rule.evaluate(&Bindings::new().json("self", &object), &mut budget)?;
+//! assert_eq!(result.as_bool(), Some(true));
 //!
 //! let wrong = Expression::compile("self.replicas == 'a'", &environment, &Type::Bool);
 //! assert!(wrong.unwrap_err().to_string().contains("found no matching overload for '_==_' applied to '(int, string)'"));
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! # How others use it
+//! # Usage
 //!
-//! - **Custom resources:** [`rules::Rules::compile`] when a definition is written, [`rules::Rules::check`] when an object
-//!   is. Nothing else is needed.
-//! - **Admission policies:** compile against [`Type::Dyn`] for `object`, `oldObject`, `params` and so on, because that is
-//!   how upstream evaluates them. Compile a second time against [`Type::of_kind`] for the warnings in a policy's status.
-//!   `variables` is a [`Type::record`], whose values [`Bindings::fields`] takes as they were answered;
-//!   [`Expression::reads`] tells which of them an expression needs.
+//! - **Custom resources:** call [`rules::Rules::compile`] when a CRD is written, and [`rules::Rules::check`]
+//!   when an object is written.
+//! - **Admission policies:** declare `object`, `oldObject`, `params` and so on as [`Type::Dyn`], as upstream
+//!   does for evaluation. Compile a second time against [`Type::of_kind`] for the warnings in a policy's
+//!   status. Declare `variables` as a [`Type::record`] and bind the evaluation results with
+//!   [`Bindings::fields`]; [`Expression::reads`] reports which of them an expression needs.
 //! - **Devices:** [`devices::Selector`].
 //! - **Mutations:** [`Environment::with_mutations`], with [`Type::apply_configuration`] or a list of
-//!   [`Type::JSON_PATCH`] as the answer.
+//!   [`Type::JSON_PATCH`] as the result type.
 //!
-//! # Promises
+//! # Guarantees
 //!
-//! 1. No text makes the compiler or an evaluation overflow a stack of 2 MiB: trees, types and values have a largest depth.
-//! 2. An evaluation ends when it has cost 1,000,000 units, as upstream's does, or when it has built or compared more bytes
-//!    than [the limits](https://kubernetes.io/docs/reference/using-api/cel/#resource-constraints) can mean.
-//! 3. Costs are upstream's, estimated and counted: they decide which definitions a cluster accepts.
+//! 1. No input overflows a 2 MiB stack during compilation or evaluation: syntax trees, types and values have
+//!    a maximum depth.
+//! 2. Evaluation aborts at a cost of 1,000,000 units, as upstream, or after building or comparing more bytes
+//!    than [the cost limits](https://kubernetes.io/docs/reference/using-api/cel/#resource-constraints) are
+//!    meant to allow.
+//! 3. Estimated and runtime costs match upstream, because they determine which CRDs a cluster accepts.
 //!
-//! # What is different from upstream
+//! # Differences from upstream
 //!
-//! Syntax faults name the same place, but not always the same expected tokens: upstream's come from a parser generator.
-//! The order of maps is that of their keys; upstream's is random.
+//! Syntax errors report the same position, but not always the same expected tokens, because upstream uses a
+//! generated parser. Maps iterate in key order, whereas upstream's order is random.
 
 mod authorizer;
 mod bindings;

@@ -1,54 +1,56 @@
-//! Every bound of this crate, with unit, value and reason. Most are upstream's, because they decide which rules a
-//! cluster accepts.
+//! This crate's limits, with their units and rationale. Most match upstream, because they determine which
+//! rules a cluster accepts.
 
-/// Code points of one expression; upstream's.
+/// Maximum length of an expression in code points, as upstream.
 pub const CODE_POINTS_MAX: usize = 100_000;
-/// How deep an expression may be nested, after macros are expanded. Upstream counts 250 as well, before it expands
-/// them. All passes recurse over the tree, and must fit into a stack of 2 MiB in a debug build.
+/// Maximum nesting depth after macro expansion. Upstream also allows 250, but before expansion. All passes
+/// recurse over the tree and must fit in a 2 MiB stack in debug builds.
 pub const DEPTH_MAX: u16 = 250;
-/// Nodes of one expression after macros are expanded. `a.optMap(..).optMap(..)` doubles the tree with each call.
+/// Maximum nodes after macro expansion. `a.optMap(..).optMap(..)` doubles the tree with each call.
 pub const NODES_MAX: usize = 200_000;
-/// Faults reported for one expression; upstream's.
+/// Maximum errors reported per expression, as upstream.
 pub const ISSUES_MAX: usize = 100;
-/// Code points of a line that a fault quotes; upstream's.
+/// Maximum length in code points of a source line quoted in an error, as upstream.
 pub const QUOTED_LINE_MAX: usize = 16_384;
 
-/// Parts of one type. Types of nested comprehensions can double with each level; a larger one is checked while
-/// running instead.
+/// Maximum components in one type. Types of nested comprehensions can double with each level; larger ones are
+/// checked at runtime instead.
 pub const TYPE_WEIGHT_MAX: u32 = 1_000;
-/// Levels of types within types. Deeper ones only arise from expressions that want to be a nuisance.
+/// Maximum nesting depth of a type. Only adversarial expressions exceed it.
 pub const TYPE_DEPTH_MAX: u16 = 200;
-/// Steps of type inference for one expression, a fraction of a second.
+/// Maximum type inference steps per expression: a fraction of a second.
 pub const INFERENCE_STEPS_MAX: u32 = 4_000_000;
 
-/// Cost of one evaluation; upstream's, about 0.1 s.
+/// Maximum cost of one evaluation, as upstream: about 0.1 s.
 pub const CALL_COST_MAX: u64 = 1_000_000;
-/// Bytes that one evaluation may build or compare. Upstream's costs count a list of long strings as its length, so
-/// costs alone bound neither time nor memory. An honest rule over the largest object (3 MiB) stays far below.
+/// Maximum number of bytes that one evaluation may build or compare. The Kubernetes cost model charges a list
+/// by its number of elements, even if they are long strings, so the cost limit alone bounds neither time nor
+/// memory. A realistic rule on the largest object (3 MiB) stays far below this limit.
 pub const WORK_MAX: u64 = 128 * 1024 * 1024;
-/// What each step costs of [`WORK_MAX`]. To upstream, constants and branches cost nothing, however often a loop comes
-/// to them.
+/// Work charged against [`WORK_MAX`] for each evaluation step. This bounds loops of constants and branches,
+/// which cost nothing in the Kubernetes cost model.
 pub const STEP_WORK: usize = 8;
-/// Bytes of a field that holds a time or a duration. Reading it costs nothing to upstream; the longest honest one has 40.
+/// Maximum length of a timestamp or duration field. A limit is needed because parsing these fields costs
+/// nothing in the Kubernetes cost model. Realistic values have at most 40 bytes.
 pub const TIME_BYTES_MAX: usize = 1024;
-/// How deep lists, maps and optionals made by an expression may be nested.
+/// Maximum nesting depth of lists, maps and optionals built by an expression.
 pub const VALUE_DEPTH_MAX: u16 = 250;
-/// Constant patterns of one expression. Each may take 2 MiB.
+/// Maximum constant regular expressions per expression. Each may use 2 MiB.
 pub const PATTERNS_MAX: usize = 64;
-/// What it costs of [`WORK_MAX`] to compile a pattern that is known only while running.
+/// Work charged against [`WORK_MAX`] for compiling a regular expression at runtime.
 pub const REGEX_WORK: u64 = 512 * 1024;
-/// Patterns known only while running that one evaluation remembers.
+/// Maximum runtime-compiled regular expressions cached per evaluation.
 pub const REGEX_CACHE_MAX: usize = 32;
 
-/// Estimated cost of one rule of a custom resource; upstream's.
+/// Maximum estimated cost of one CRD validation rule, as upstream.
 pub const RULE_COST_MAX: u64 = 10_000_000;
-/// Estimated cost of all rules of a custom resource; upstream's.
+/// Maximum total estimated cost of a CRD schema's rules, as upstream.
 pub const SCHEMA_COST_MAX: u64 = 100_000_000;
-/// Rules named when a schema is too expensive; upstream's.
+/// Maximum rules reported when a schema exceeds its cost limit, as upstream.
 pub const EXPENSIVE_RULES_MAX: usize = 4;
-/// Bytes of the largest request, from which sizes without a declared limit are estimated; upstream's.
+/// Maximum request size, used to estimate sizes that have no declared limit, as upstream.
 pub const REQUEST_BYTES_MAX: u64 = 3 * 1024 * 1024;
-/// Bytes of a message that an expression made; upstream's.
+/// Maximum size of a `messageExpression` result, as upstream.
 pub const MESSAGE_BYTES_MAX: usize = 5 * 1024;
-/// How deep a schema may be nested. The API server refuses deeper ones long before.
+/// Maximum schema nesting depth. The API server rejects deeper schemas earlier.
 pub const SCHEMA_DEPTH_MAX: usize = 128;

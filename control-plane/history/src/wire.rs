@@ -1,4 +1,4 @@
-//! The answers, as JSON.
+//! JSON response types.
 
 use std::fmt;
 
@@ -6,35 +6,35 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// Which object.
+/// Identifies an object.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Object {
     /// API group; empty for the core group.
     pub group: String,
     /// Version within the group.
     pub version: String,
-    /// Plural name in paths.
+    /// Plural resource name, as used in URL paths.
     pub resource: String,
     /// Kind.
     pub kind: String,
     /// Namespace, or empty.
     pub namespace: String,
-    /// Name; empty in a step that is about all objects of the kind.
+    /// Object name; empty in a step that applies to all objects of the kind.
     pub name: String,
 }
 
 /// One field that differs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Field {
-    /// Such as `spec.template.spec.containers[web].image`.
+    /// The field path, such as `spec.template.spec.containers[web].image`.
     pub path: String,
-    /// The value before, if there was one. A long one is cut to a string that ends in `…`.
+    /// The old value, if any. A long value is truncated to a string that ends in `…`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub old: Option<Value>,
-    /// The value after, if there is one.
+    /// The new value, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub new: Option<Value>,
-    /// Whether the values are left out because they are a Secret's.
+    /// Whether the values are omitted because they belong to a Secret.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub hidden: bool,
 }
@@ -42,9 +42,9 @@ pub struct Field {
 /// The fields in which two states of an object differ.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fields {
-    /// The first of them.
+    /// The changed fields, up to a limit.
     pub changes: Vec<Field>,
-    /// How many more there are.
+    /// The number of changed fields beyond the limit.
     pub omitted: usize,
 }
 
@@ -52,35 +52,35 @@ pub struct Fields {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Action {
-    /// It was made.
+    /// The object was created.
     Created,
-    /// It was changed.
+    /// The object was updated.
     Updated,
-    /// It was deleted. Finalizers may have kept it for a while.
+    /// The object was deleted. Finalizers may have delayed its removal.
     Deleted,
 }
 
-/// One write.
+/// A history entry for one write.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Entry {
     /// The store's revision.
     pub revision: i64,
-    /// When.
+    /// The time of the write.
     pub time: Timestamp,
     /// The authenticated user; empty if that was not recorded.
     pub user: String,
-    /// Who acted as that user, if anybody did.
+    /// The user who impersonated `user`, or empty.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub impersonator: String,
-    /// What happened.
+    /// The type of change.
     pub action: Action,
-    /// To what.
+    /// The affected object.
     #[serde(flatten)]
     pub object: Object,
-    /// What an update changed.
+    /// The fields that an update changed.
     #[serde(flatten)]
     pub fields: Fields,
-    /// Why the values cannot be read, such as a purge.
+    /// The reason that the values are unavailable, such as a purge.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub note: Option<String>,
 }
@@ -88,11 +88,11 @@ pub struct Entry {
 /// A page of history.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct History {
-    /// Newest first. There may be few or none although there is a next page.
+    /// The entries, newest first. A page may be short or empty even if another follows.
     pub items: Vec<Entry>,
-    /// The parameter `before` of the next page.
+    /// The value of the `before` parameter that requests the next page.
     pub next: Option<i64>,
-    /// The oldest moment that is kept.
+    /// The oldest retained point in time.
     pub oldest: Timestamp,
     /// The parts of the requested period for which changes may be missing.
     pub gaps: Vec<Gap>,
@@ -118,70 +118,70 @@ impl fmt::Display for Gap {
     }
 }
 
-/// How one object differs between two moments.
+/// The net change to one object between two points in time.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Difference {
-    /// What happened in sum.
+    /// The net effect of all writes.
     pub action: Action,
-    /// Who had a part in it, the latest first.
+    /// The users who wrote the object, most recent first.
     pub users: Vec<String>,
-    /// To what.
+    /// The affected object.
     #[serde(flatten)]
     pub object: Object,
-    /// What differs, if it is there at both moments.
+    /// The changed fields, if the object exists at both points in time.
     #[serde(flatten)]
     pub fields: Fields,
-    /// Why the values cannot be read, such as a purge.
+    /// The reason that the values are unavailable, such as a purge.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub note: Option<String>,
 }
 
-/// How two moments differ.
+/// The differences between two points in time.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Diff {
-    /// The first moment.
+    /// The start of the period.
     pub from: Timestamp,
-    /// The second; `None` for now.
+    /// The end of the period; `None` means now.
     pub to: Option<Timestamp>,
-    /// Whether an earlier moment was asked for, and `from` is the oldest that is kept.
+    /// Whether `from` was clamped to the oldest retained point in time.
     pub clamped: bool,
-    /// By namespace, resource and name.
+    /// The changed objects, sorted by namespace, resource and name.
     pub items: Vec<Difference>,
-    /// Whether there were too many changes, and the oldest are missing.
+    /// Whether the oldest changes were omitted because there were too many.
     pub truncated: bool,
-    /// Resources whose past is not kept back to `from`: their older changes are missing.
+    /// Resources whose history does not go back to `from`, so their older changes are missing.
     pub unread: Vec<String>,
 }
 
-/// What a restore does with an object.
+/// The action that a restore takes on an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Verb {
-    /// Makes it again.
+    /// Recreates the object.
     Create,
-    /// Gives it its earlier content.
+    /// Reverts the object to its earlier content.
     Update,
-    /// Deletes it, because it was made since or its owner is deleted.
+    /// Deletes the object, because it was created after the restore point or its owner is deleted.
     Delete,
-    /// Nothing; the note or the error says why.
+    /// Leaves the object unchanged. The step's note or error gives the reason.
     Skip,
 }
 
 /// One step of a restore.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Step {
-    /// What was done or tried.
+    /// The action taken or attempted.
     pub action: Verb,
-    /// To what.
+    /// The affected object.
     #[serde(flatten)]
     pub object: Object,
-    /// What an update changes.
+    /// The fields that an update changes.
     #[serde(flatten)]
     pub fields: Fields,
-    /// What is not as it was.
+    /// Explains how the result differs from the earlier state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub note: Option<String>,
-    /// Why it failed, or what it could not restore.
+    /// Why the step failed, or what it could not restore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
     /// Whether the write succeeded despite `error`.
@@ -189,31 +189,31 @@ pub struct Step {
     pub partial: bool,
 }
 
-/// What an undelete or a rollback did, or would do.
+/// The result of an undelete or rollback, or of its dry run.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Report {
-    /// The moment that was restored.
+    /// The time of the restore point.
     pub time: Timestamp,
-    /// Its revision.
+    /// The revision of the restore point.
     pub revision: i64,
-    /// The revision of the present that the steps were planned for. Give that of a dry run as `unchangedSince`.
+    /// The current revision when the steps were planned. Pass the value from a dry run as `unchangedSince`.
     #[serde(default)]
     pub planned_at: i64,
-    /// Whether nothing was stored.
+    /// Whether this was a dry run.
     pub dry_run: bool,
     /// Whether no step failed.
     pub complete: bool,
-    /// In the order in which they were taken.
+    /// The steps in execution order.
     pub steps: Vec<Step>,
 }
 
-/// What a purge did.
+/// The result of a purge.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Purged {
-    /// The number of old values that are gone.
+    /// The number of old values removed.
     pub purged: usize,
-    /// The number of Works whose current copy of the Secret has other data, which may be an old value.
+    /// The number of Work objects whose copy of the Secret has different data, which may be an old value.
     pub differing_copies: usize,
 }

@@ -1,7 +1,7 @@
-//! Metrics of a Kontiki cluster's objects, a day of charts, and the search of logs.
+//! Object state metrics, 24-hour charts and log search for a Kontiki cluster.
 //!
-//! All of it stands on the API server's [`endpoint`](apiserver::endpoint) and reads the watch cache, so no object is held twice. There is
-//! no time series database and no PromQL here: the engine for more is Prometheus.
+//! The crate builds on the API server's [`endpoint`](apiserver::endpoint) and reads the watch cache, so it
+//! keeps no copies of objects. It has no time series database or PromQL engine; use Prometheus for those.
 
 pub mod charts;
 pub mod logs;

@@ -1,4 +1,4 @@
-//! What a cluster says about itself in the ConfigMap `kube-public/cluster-info`.
+//! Reads the settings that a cluster publishes in the `kube-public/cluster-info` ConfigMap.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -10,7 +10,7 @@ use serde::Deserialize;
 pub(crate) const NAMESPACE: &str = "kube-public";
 pub(crate) const NAME: &str = "cluster-info";
 
-/// The part of the key `settings` that a cluster set needs.
+/// The fields that a cluster set needs from the `settings` key of `cluster-info`.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct ClusterInfo {
@@ -31,7 +31,7 @@ impl ClusterInfo {
         client::typed::decode(settings.map_or("", String::as_str).as_bytes())
     }
 
-    /// Where the API is reached, the virtual address first.
+    /// Returns the API server addresses, starting with the virtual IP.
     pub(crate) fn addresses(&self) -> impl Iterator<Item = SocketAddr> {
         self.virtual_ip.map(|ip| SocketAddr::new(ip, self.port)).into_iter().chain(self.servers.clone())
     }

@@ -1,4 +1,4 @@
-//! The members of the set, as far as this cluster knows them. Whatever another member wrote is checked against this view.
+//! This cluster's view of the set's members. All data from other members is validated against it.
 
 use std::{collections::BTreeMap, net::IpAddr};
 
@@ -16,25 +16,27 @@ use crate::{
     profile::{HEALTHY, POD_CIDRS, SERVICE_CIDRS},
 };
 
-/// One member, as the hub describes it.
+/// A member cluster, as recorded by the hub.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cluster {
-    /// Its name in the set: a DNS label.
+    /// The member's name in the set, a DNS label.
     pub name: String,
-    /// The labels of its ClusterProfile. A member cannot set them.
+    /// The labels of the member's ClusterProfile. A member cannot set them.
     pub labels: BTreeMap<String, String>,
-    /// The addresses of its pods. They overlap with no CIDR of another member.
+    /// The member's pod CIDRs. They overlap no CIDR of another member.
     pub pod_cidrs: Vec<IpNet>,
-    /// The addresses of its Services.
+    /// The member's Service CIDRs.
     pub service_cidrs: Vec<IpNet>,
-    /// Whether it renews its Lease at the hub. While the hub is out of reach this stays as it was.
+    /// Whether the member is renewing its Lease on the hub. Keeps its last value while the hub is
+    /// unreachable.
     pub is_healthy: bool,
     /// When `is_healthy` last changed, by the hub's clock.
     pub health_changed: Option<Timestamp>,
 }
 
 impl Cluster {
-    /// Reads a profile. There is none for a profile without pod CIDRs: its member has not been admitted.
+    /// Converts a profile. Returns `None` if it has no pod CIDRs, which means that the member has not been
+    /// admitted.
     pub fn of(profile: &ClusterProfile) -> Option<Self> {
         let cidrs = |name| Some(profile.property(name)?.parse::<api::Cidrs>().ok()?.iter().collect());
         let health = profile.condition(HEALTHY);
@@ -48,27 +50,29 @@ impl Cluster {
         })
     }
 
-    /// Whether a pod of this cluster can have the address. Believe no other address that it publishes as a pod's.
+    /// Returns whether the address is in the member's pod CIDRs. Do not trust other pod addresses that it
+    /// publishes.
     pub fn owns_address(&self, address: IpAddr) -> bool {
         self.pod_cidrs.iter().any(|cidr| cidr.contains(&address))
     }
 
-    /// Whether the CIDR is within its pod CIDRs.
+    /// Returns whether the CIDR is within the member's pod CIDRs.
     pub fn owns_cidr(&self, cidr: IpNet) -> bool {
         self.pod_cidrs.iter().any(|own| own.contains(&cidr))
     }
 }
 
-/// All members, this cluster too. Cheap to clone.
+/// All members, including this cluster. Cheap to clone.
 ///
-/// It reads the local ClusterProfiles, so it needs no hub. A cluster disappears from it only when the hub says that it is no member.
+/// Reads the local ClusterProfiles, so it works without the hub. A cluster is removed only when the hub
+/// reports that it is no longer a member.
 #[derive(Clone)]
 pub struct Clusters {
     pub(crate) profiles: Informer<ClusterProfile>,
 }
 
 impl Clusters {
-    /// Follows the local ClusterProfiles. [`Informers::wait_synced`] waits for them.
+    /// Watches the local ClusterProfiles. [`Informers::wait_synced`] waits for them.
     pub fn new(informers: &Informers) -> Self {
         Self {
             profiles: informers.select(Selection { namespace: NAMESPACE.to_owned(), ..Selection::default() }),
@@ -80,7 +84,7 @@ impl Clusters {
         Cluster::of(&*self.profiles.find_protected(&CLUSTER_PROFILES, NAMESPACE, name)?)
     }
 
-    /// All members, by name.
+    /// Returns all members, sorted by name.
     pub fn list(&self) -> Vec<Cluster> {
         self.profiles
             .list()
@@ -89,12 +93,13 @@ impl Clusters {
             .collect()
     }
 
-    /// The member that wrote the objects of a namespace at the hub. Ignore objects that have none.
+    /// Returns the member that owns a hub namespace. Ignore objects in namespaces with no owner.
     pub fn writer_of(&self, hub_namespace: &str) -> Option<Cluster> {
         self.get(member_of(hub_namespace)?)
     }
 
-    /// Calls the handler with the name of each member, and then of each that comes, changes or goes. It must not block.
+    /// Calls the handler with the name of each current member, and then whenever one is added, changed or
+    /// removed. The handler must not block.
     pub fn on_change(&self, handler: impl Fn(&str) + Send + Sync + 'static) {
         self.profiles.on_change(move |change| handler(&change.key().name));
     }

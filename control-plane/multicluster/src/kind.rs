@@ -1,8 +1,10 @@
-//! Makes a struct the Rust type of a custom resource.
+//! A macro that declares a struct as a custom resource type.
 
-/// Implements what [`client::Object`] needs for a struct with a field `metadata`. The scope is `NamespaceResourceScope` or `ClusterResourceScope`.
+/// Implements the traits that [`client::Object`] requires for a struct with a `metadata` field. The scope is
+/// `NamespaceResourceScope` or `ClusterResourceScope`.
 ///
-/// The struct is encoded without `apiVersion` and `kind`, which the server fills in. A server-side apply must name them itself.
+/// The struct is encoded without `apiVersion` and `kind`, which the server fills in. Server-side apply
+/// requests must set them explicitly.
 macro_rules! kind {
     ($name:ident, $group:literal, $version:literal, $plural:literal, $scope:ident) => {
         impl k8s_openapi::Resource for $name {

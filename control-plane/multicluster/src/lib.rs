@@ -1,4 +1,4 @@
-//! Cluster sets: several clusters with one list of members, shared Services and placed workloads.
+//! Cluster sets: groups of clusters with shared membership, multi-cluster Services and workload placement.
 //!
 //! ```text
 //!   member                                      hub (a member too)
@@ -7,12 +7,15 @@
 //!     each Part                                 a bootstrap token for each member         its credential
 //! ```
 //!
-//! [`admin`] has what the commands do. A server calls [`run`], which watches one Secret and does nothing else until a command has written
-//! it. Then it runs `member`, at the hub also `hub`, and each [`Part`], as plugins with one election.
+//! [`admin`] implements the CLI commands. Each server calls [`run`], which does nothing but watch for the
+//! membership Secret until a CLI command creates it. [`run`] then starts the `member` plugin, a plugin for
+//! each [`Part`] and, on the hub, the `hub` plugin. These plugins share one leader election.
 //!
-//! 1. The namespace of an object at the hub says which member wrote it. A member can write in no other.
-//! 2. Names and CIDRs are fixed at the join, and only the hub writes them.
-//! 3. Nothing is deleted because the hub is out of reach or refuses a credential; only because it has deleted a ClusterProfile.
+//! 1. An object's namespace on the hub identifies the member that wrote it. A member can write only to its
+//!    own namespace.
+//! 2. A member's name and CIDRs are fixed when it joins, and only the hub writes them.
+//! 3. An unreachable hub or a rejected credential never causes deletions. Only the hub's deletion of a
+//!    ClusterProfile does.
 
 pub mod admin;
 mod cluster_info;
@@ -44,12 +47,12 @@ pub use self::{
     runtime::{Server, run},
 };
 
-/// The parts that Kontiki has, in the order in which they clean up when a cluster leaves.
+/// Returns the built-in parts, in the order in which they clean up when a cluster leaves.
 pub fn parts() -> Vec<Arc<dyn Part>> {
     vec![Arc::new(services::Services), Arc::new(network::Network), Arc::new(placement::Placements)]
 }
 
-/// Deletes an object. That it is gone already is success.
+/// Deletes an object, ignoring `NotFound`.
 async fn delete<K: Object>(client: &Client, namespace: &str, name: &str) -> Result<(), Error> {
     ignore_not_found(client.delete::<K>(namespace, name, &client::typed::Deletion::default()).await)
 }

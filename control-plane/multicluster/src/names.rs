@@ -1,11 +1,12 @@
-//! What the objects of a cluster set are called. The namespace of an object at the hub says which member wrote it (invariant C6).
+//! The names of cluster set objects. An object's namespace on the hub identifies the member that wrote it
+//! (invariant C6).
 
 use crate::limits::NAME_LENGTH_MAX;
 
-/// The API group of our own kinds.
+/// The API group for Kontiki's multi-cluster kinds.
 pub const GROUP: &str = "multicluster.kontiki.io";
 
-/// In every member: the namespace of the ClusterProfiles and of the membership. Parts may keep their own objects there.
+/// The namespace of the ClusterProfiles in every member. Parts may also store their own objects there.
 pub const NAMESPACE: &str = "kontiki-clusterset";
 
 /// The Lease in `kube-system` whose holder runs the plugins of the cluster set.
@@ -17,22 +18,23 @@ pub(crate) const CLUSTER_CA: (&str, &str) = ("kube-system", "kontiki-cluster-ca"
 /// The name of a member's Lease, RoleBinding and ResourceQuota in its namespace at the hub.
 pub(crate) const MEMBER: &str = "member";
 
-/// The label with a member's name, on its namespace and its credential at the hub.
+/// Label that holds a member's name. Set on the member's namespace and credential on the hub.
 pub(crate) const MEMBER_LABEL: &str = "multicluster.kontiki.io/member";
 
-/// The label by which a member asks, on its Lease, to be removed.
+/// The label that a member sets on its Lease to request removal.
 pub(crate) const LEAVING_LABEL: &str = "multicluster.kontiki.io/leaving";
 
-/// The annotation of a member's namespace at the hub that lists, with commas, the only namespaces from which it may export.
+/// The annotation on a member's hub namespace with a comma-separated allowlist of the namespaces that it can
+/// export from.
 pub(crate) const EXPORT_NAMESPACES: &str = "multicluster.kontiki.io/export-namespaces";
 
-/// The group of all members at the hub.
+/// The user group that all members belong to on the hub.
 pub(crate) const MEMBERS_GROUP: &str = "system:bootstrappers:kontiki:clusterset:members";
 
-/// The group of the tokens with which clusters join.
+/// The user group for cluster set join tokens.
 pub(crate) const TOKENS_GROUP: &str = "system:bootstrappers:kontiki:clusterset:tokens";
 
-/// The groups of one member at the hub: that of all, and its own.
+/// Returns a member's groups on the hub: the shared group and its individual one.
 pub(crate) fn groups_of(member: &str) -> [String; 2] {
     [MEMBERS_GROUP.to_owned(), format!("{MEMBERS_GROUP}:{member}")]
 }
@@ -44,12 +46,13 @@ pub fn namespace_of(member: &str) -> String {
     format!("{MEMBER_NAMESPACE_PREFIX}{member}")
 }
 
-/// The member that a namespace at the hub would belong to. [`Clusters::writer_of`](crate::Clusters::writer_of) also says whether there is one.
+/// Extracts the member name from a hub namespace. [`Clusters::writer_of`](crate::Clusters::writer_of) also
+/// checks that the member exists.
 pub fn member_of(namespace: &str) -> Option<&str> {
     namespace.strip_prefix(MEMBER_NAMESPACE_PREFIX).filter(|name| is_member_name(name))
 }
 
-/// Whether a cluster can have this name.
+/// Returns whether `name` is a valid member name.
 pub fn is_member_name(name: &str) -> bool {
     name.len() <= NAME_LENGTH_MAX && api::names::is_dns_label(name)
 }

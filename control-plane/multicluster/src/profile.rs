@@ -6,44 +6,47 @@ use serde_json::Value;
 
 use crate::kind::kind;
 
-/// The condition that says whether a member renews its Lease at the hub.
+/// Condition that reports whether a member is renewing its Lease on the hub.
 pub(crate) const HEALTHY: &str = "ControlPlaneHealthy";
 
-/// The condition of a member's own local profile that says whether its copies are current.
+/// Condition on a member's own local ClusterProfile that reports whether the data mirrored from the hub is
+/// current.
 pub(crate) const HUB_REACHABLE: &str = "HubReachable";
 
-/// The condition by which the hub asks a member to replace its credential.
+/// Condition that the hub sets to request credential renewal from a member.
 pub(crate) const RENEWAL_DUE: &str = "CredentialRenewalDue";
 
 /// The property that is `true` for the hub.
 pub(crate) const IS_HUB: &str = "hub.multicluster.kontiki.io";
 
-/// The property with a member's pod CIDRs, separated by commas.
+/// Property that holds a member's comma-separated pod CIDRs.
 pub(crate) const POD_CIDRS: &str = "pod-cidrs.multicluster.kontiki.io";
 
-/// The property with a member's service CIDRs, separated by commas.
+/// Property that holds a member's comma-separated service CIDRs.
 pub(crate) const SERVICE_CIDRS: &str = "service-cidrs.multicluster.kontiki.io";
 
-/// The property with the name of the set, which is that of its hub.
+/// Property that holds the cluster set's name, which is the same as the hub's name.
 pub(crate) const SET_NAME: &str = "clusterset.k8s.io";
 
-/// The ClusterProperty with a cluster's own name.
+/// The ClusterProperty that holds the local cluster's name.
 pub(crate) const CLUSTER_NAME: &str = "cluster.clusterset.k8s.io";
 
-/// The property with the URL of a member's API. The member reports it in the annotation of its Lease that has the same name.
+/// Property that holds a member's API server URL. The member reports the URL in a Lease annotation with the
+/// same key.
 pub(crate) const API_SERVER: &str = "api-server.multicluster.kontiki.io";
 
-/// The same for the URL of its console.
+/// Like [`API_SERVER`], for the URL of a member's console.
 pub(crate) const CONSOLE: &str = "console.multicluster.kontiki.io";
 
-/// The annotation of a member's Lease with its version of Kubernetes.
+/// Lease annotation that holds the member's Kubernetes version.
 pub(crate) const VERSION: &str = "version.multicluster.kontiki.io";
 
-/// A member of the set. The hub writes it, and every other member keeps a copy.
+/// Describes a member cluster. The hub writes the profile, and every other member keeps a copy.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(default)]
 pub struct ClusterProfile {
-    /// Its name is the member's. Its labels are the administrator's, for placements to select by.
+    /// Standard object metadata. The name is the member name. Administrators set the labels, which Placements
+    /// select on.
     pub metadata: ObjectMeta,
     /// The display name and the cluster manager.
     pub spec: Value,
@@ -53,26 +56,26 @@ pub struct ClusterProfile {
 
 kind!(ClusterProfile, "multicluster.x-k8s.io", "v1alpha1", "clusterprofiles", NamespaceResourceScope);
 
-/// What the hub knows of a member.
+/// The status of a [`ClusterProfile`].
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(default)]
 pub struct ProfileStatus {
     /// `Joined` and `ControlPlaneHealthy`.
     pub conditions: Vec<Condition>,
-    /// Facts by name, such as the pod CIDRs.
+    /// Named properties, such as the pod CIDRs.
     pub properties: Vec<Property>,
-    /// `kubernetes` is the version of its API.
+    /// Version information. The `kubernetes` field holds the member's Kubernetes version.
     #[serde(skip_serializing_if = "Value::is_null")]
     pub version: Value,
 }
 
-/// One fact about a cluster.
+/// A named property of a cluster.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(default)]
 pub struct Property {
-    /// A name in the form of a ClusterProperty's.
+    /// The property name, in the format of a ClusterProperty name.
     pub name: String,
-    /// The fact.
+    /// The property value.
     pub value: String,
 }
 
@@ -116,19 +119,19 @@ impl ClusterProfile {
         self.status.properties.iter().find(|one| one.name == name).map(|one| one.value.as_str())
     }
 
-    /// The condition of a type.
+    /// Returns the condition with the given type.
     pub fn condition(&self, kind: &str) -> Option<&Condition> {
         self.status.conditions.iter().find(|one| one.type_ == kind)
     }
 }
 
-/// A fact that a cluster knows about itself, such as its name in the set.
+/// A property of the local cluster, such as its name in the set.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(default)]
 pub struct ClusterProperty {
-    /// Its name says which fact it is.
+    /// Standard object metadata. The name identifies the property.
     pub metadata: ObjectMeta,
-    /// `value` is the fact.
+    /// The spec, whose `value` field holds the property value.
     pub spec: Value,
 }
 

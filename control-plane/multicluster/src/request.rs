@@ -1,10 +1,11 @@
-//! How a cluster asks to join: what the command and the hub must agree on.
+//! The join protocol between the CLI and the hub.
 //!
-//! A join token may read and update one Secret at the hub. The cluster writes its request there, with a secret of its own choice. The hub
-//! either writes a refusal, or makes that secret the member's credential and deletes the join token. So a token admits one cluster, and
-//! is worth nothing afterwards.
+//! A join token can read and update one request Secret on the hub. The cluster writes its request there,
+//! including a secret that it generated. The hub either writes a rejection, or makes that secret the member's
+//! credential and deletes the join token. Tokens are therefore single-use.
 //!
-//! A credential is renewed in the same way. When it is due, the hub gives it such a Secret, and the member writes its next secret there.
+//! Renewal works the same way: the hub creates a request Secret for the credential, and the member writes its
+//! next secret there.
 
 use api::{
     Cidrs,
@@ -15,17 +16,17 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
-/// The type of the Secret. It is in the namespace of bootstrap tokens, so that the token can own it.
+/// The type of a request Secret. It is in the bootstrap token namespace, so that the token can own it.
 pub(crate) const TYPE: &str = "multicluster.kontiki.io/join-request";
-/// Before the token's id in its name.
+/// The name prefix of a request Secret. The token ID follows it.
 pub(crate) const PREFIX: &str = "clusterset-join-";
-/// The key with the [`Request`].
+/// The Secret key that holds the [`Request`].
 pub(crate) const REQUEST: &str = "request.json";
-/// The key with the hub's reason.
+/// The key with the hub's rejection message.
 pub(crate) const REFUSAL: &str = "refusal";
-/// The key with the next secret of a member's credential.
+/// The Secret key that holds the replacement secret for a member's credential.
 pub(crate) const NEXT_SECRET: &str = "next-secret";
-/// The key of a join token's Secret with the existing member that it is for.
+/// The key in a join token's Secret that restricts it to an existing member.
 pub(crate) const FOR_MEMBER: &str = "member";
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -41,12 +42,13 @@ pub(crate) struct Request {
     pub(crate) is_member: bool,
 }
 
-/// The public part of the credential. The member cannot choose it, and so cannot become a user to whom rights were once bound.
+/// Derives a credential's public ID from the join token's ID. If a member could choose the ID, it could
+/// assume an earlier identity that still has role bindings.
 pub(crate) fn credential_id(token_id: &str) -> String {
     Sha256::digest(token_id).iter().take(ID_CHARS / 2).map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// The Secret of a bootstrap token.
+/// Builds a bootstrap token Secret.
 pub(crate) fn bootstrap_token(
     id: &str,
     secret: &str,
@@ -64,7 +66,8 @@ pub(crate) fn bootstrap_token(
     })
 }
 
-/// The Secret for the request of the token with this id and UID, and the token's permission to write it.
+/// Builds the join request Secret for the token with this ID and UID, and the RBAC objects that let the token
+/// write it.
 pub(crate) fn objects(id: &str, uid: &str) -> [Value; 3] {
     let owner =
         json!({"apiVersion": "v1", "kind": "Secret", "name": format!("{SECRET_PREFIX}{id}"), "uid": uid});

@@ -1,4 +1,4 @@
-//! Operating a cluster: one API for the `kontiki` command and for embedders.
+//! Cluster operations API, shared by the `kontiki` command and embedders.
 //!
 //! | module | purpose |
 //! |---|---|
@@ -14,8 +14,9 @@
 //! | [`manifests`] | applies a directory of manifests, and deletes what is removed from it |
 //! | [`presence`] | publishes the addresses of the live API servers |
 //!
-//! Most modules have a client side, which an administrator calls, and a side that runs in a server or a node. This crate starts
-//! neither: the `kontiki` crate does, and describes them with [`ServerOptions`] and [`NodeOptions`].
+//! Most modules have a client side for administrators and a side that runs in a server or node. This crate
+//! does not start servers or nodes. The `kontiki` crate starts them and passes their configuration as
+//! [`ServerOptions`] and [`NodeOptions`].
 
 pub mod backup;
 pub mod certificates;

@@ -1,4 +1,4 @@
-//! The part of the configuration of a server or a node that operations read, and that joining fills in.
+//! The server and node options that cluster operations read and that joining fills in.
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -14,25 +14,25 @@ use crate::{
     files::{FileError, failed},
 };
 
-/// The name of a server that founds a cluster and is given none.
+/// Default name of the server that creates a cluster.
 pub const DEFAULT_SERVER_NAME: &str = "server-1";
 
 /// An initial member of the store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Peer {
-    /// Its name.
+    /// Member name.
     pub name: String,
-    /// Where the other members reach it, `https://host:port`.
+    /// Peer URL, `https://host:port`.
     pub url: String,
 }
 
-/// A server. `kontiki::Options` describes the fields of the same names in full.
+/// Server configuration. See the same-named fields of `kontiki::Options` for details.
 #[derive(Clone, Debug)]
 pub struct ServerOptions {
     /// Name of the server.
     pub name: String,
-    /// Its data directory.
+    /// Data directory.
     pub data_dir: PathBuf,
     /// Directory of the CAs and keys that all servers share.
     pub pki_dir: PathBuf,
@@ -46,19 +46,19 @@ pub struct ServerOptions {
     pub advertise: IpAddr,
     /// Virtual IP of the API.
     pub virtual_ip: Option<IpAddr>,
-    /// Further names and addresses for the serving certificate.
+    /// Additional DNS names and IP addresses for the serving certificate.
     pub tls_san: Vec<String>,
     /// The initial members of the store.
     pub peers: Vec<Peer>,
     /// Whether the server was added to an existing cluster.
     pub has_joined: bool,
-    /// The server that `--join` names.
+    /// The `--join` address.
     pub join_address: Option<String>,
     /// Cluster token of the store.
     pub cluster_token: String,
     /// Whether the server is a member of the store, rather than a client of an external one.
     pub has_embedded_store: bool,
-    /// Whether the keys for encryption at rest are in a file of the operator's instead of `pki_dir`.
+    /// Whether the encryption-at-rest keys are in an operator-supplied file instead of `pki_dir`.
     pub has_own_encryption: bool,
     /// The APIs that are served.
     pub apis: registry::Apis,
@@ -68,12 +68,12 @@ pub struct ServerOptions {
     pub service_cidr: Cidrs,
     /// DNS suffix of the cluster.
     pub domain: String,
-    /// Encryption of the traffic between pods.
+    /// The encryption mode for pod-to-pod traffic.
     pub pod_encryption: Option<PodEncryption>,
 }
 
 impl ServerOptions {
-    /// Where the other members of the store reach this one, if it listens to them.
+    /// Returns this member's peer URL, or `None` if it has no peer listener.
     pub fn peer_url(&self) -> Option<String> {
         let derived = peer_url(self.advertise, self.listen_peer?);
         Some(self.peers.iter().find(|peer| peer.name == self.name).map_or(derived, |peer| peer.url.clone()))
@@ -91,33 +91,33 @@ pub(crate) fn peer_host(url: &str) -> Option<(&str, u16)> {
     Some((host.trim_matches(['[', ']']), port.parse().ok()?))
 }
 
-/// A node. `kontiki::agent::Options` describes the fields of the same names in full.
+/// Node configuration. See the same-named fields of `kontiki::agent::Options` for details.
 #[derive(Clone, Debug)]
 pub struct NodeOptions {
     /// Name of the node.
     pub name: String,
-    /// Address at which other machines reach it.
+    /// Address at which other machines reach the node.
     pub address: IpAddr,
-    /// Its data directory.
+    /// Data directory.
     pub data_dir: PathBuf,
     /// URLs of the API servers.
     pub servers: Vec<String>,
-    /// The server that `--join` names.
+    /// The `--join` address.
     pub join_address: Option<String>,
     /// Certificate of the cluster CA.
     pub ca: PathBuf,
     /// Certificate with which the node authenticates to the API.
     pub client_certificate: PathBuf,
-    /// The key of that certificate.
+    /// Private key of the client certificate.
     pub client_key: PathBuf,
     /// Serving certificate of the node agent.
     pub server_certificate: PathBuf,
-    /// The key of that certificate.
+    /// Private key of the serving certificate.
     pub server_key: PathBuf,
 }
 
 impl NodeOptions {
-    /// A node that knows no server yet, with its certificates in the directory `pki` of `data_dir`.
+    /// Creates options with an empty server list and certificate paths under `data_dir/pki`.
     pub fn new(name: &str, address: IpAddr, data_dir: &Path) -> Self {
         let pki = data_dir.join("pki");
         Self {

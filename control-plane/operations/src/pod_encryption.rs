@@ -9,9 +9,9 @@ use serde::{Deserialize, Serialize};
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum PodEncryption {
-    /// It is not encrypted.
+    /// No encryption.
     None,
-    /// With WireGuard. Each node has a key of its own.
+    /// WireGuard, with one key per node.
     WireGuard,
 }
 

@@ -1,19 +1,19 @@
-//! The only place where the registry asks for the time or for randomness.
+//! The registry's only source of wall-clock time and randomness.
 
 use jiff::Timestamp;
 use rand::Rng;
 
-/// Now, as `metav1.Time` is written: RFC 3339 in UTC with whole seconds.
+/// Returns the current time in `metav1.Time` format: RFC 3339, UTC, whole seconds.
 pub(crate) fn now() -> String {
     seconds(Timestamp::now())
 }
 
-/// Now, as exactly as the clock tells.
+/// Returns the current time at full precision.
 pub(crate) fn timestamp() -> Timestamp {
     Timestamp::now()
 }
 
-/// This moment plus `seconds`, in the same form.
+/// Adds `delta_s` seconds to the `metav1.Time` string `base`, or to the current time if `base` is invalid.
 pub(crate) fn after(base: &str, delta_s: i64) -> String {
     let base = base.parse::<Timestamp>().unwrap_or_else(|_| Timestamp::now());
     let moved = Timestamp::from_second(base.as_second().saturating_add(delta_s)).unwrap_or(base);
@@ -29,12 +29,12 @@ pub(crate) fn uid() -> String {
     uuid::Uuid::new_v4().to_string()
 }
 
-/// Now as digits that sort by time, down to microseconds: for names.
+/// Returns the current time as sortable digits with microsecond precision, for use in names.
 pub(crate) fn stamp() -> String {
     Timestamp::now().strftime("%Y%m%d%H%M%S%6f").to_string()
 }
 
-/// Bytes that nobody can guess: for keys.
+/// Returns cryptographically secure random bytes for keys.
 pub(crate) fn random_bytes<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
     aws_lc_rs::rand::fill(&mut bytes).expect("the generator of the process was seeded by the kernel");
@@ -44,13 +44,13 @@ pub(crate) fn random_bytes<const N: usize>() -> [u8; N] {
 /// Upstream's alphabet for generated names: no vowels, no look-alikes.
 const NAME_ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 
-/// Five random characters, as `generateName` appends them.
+/// Returns a random five-character suffix for `generateName`.
 pub(crate) fn name_suffix() -> String {
     let mut rng = rand::rng();
     (0..5).map(|_| char::from(NAME_ALPHABET[rng.random_range(0..NAME_ALPHABET.len())])).collect()
 }
 
-/// A number in `0..below`.
+/// Returns a random number in `0..below`.
 pub(crate) fn pick(below: u64) -> u64 {
     rand::rng().random_range(0..below.max(1))
 }

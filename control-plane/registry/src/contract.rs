@@ -1,4 +1,4 @@
-//! What a transport hands to the registry, and what it gets back.
+//! The request and response types exchanged between the transport layer and the registry.
 
 use std::{collections::BTreeMap, pin::Pin, sync::Arc};
 
@@ -18,9 +18,9 @@ pub struct Caller {
     pub uid: String,
     /// Groups the user belongs to.
     pub groups: Vec<String>,
-    /// Further facts, such as the pod a token belongs to.
+    /// Extra user attributes, such as the pod that a token is bound to.
     pub extra: BTreeMap<String, Vec<String>>,
-    /// The user who impersonates this one, or empty. It is recorded with writes, and decides nothing.
+    /// The impersonating user, or empty. Recorded with writes, but not used for authorization.
     pub impersonator: String,
 }
 
@@ -31,23 +31,23 @@ impl Caller {
         Self { user: user.into(), groups, ..Self::default() }
     }
 
-    /// The server itself.
+    /// The API server's own identity, `system:apiserver`.
     pub(crate) fn server() -> Self {
         Self::new("system:apiserver", &["system:masters", "system:authenticated"])
     }
 
-    /// Whether it is the server itself.
+    /// Whether the caller is the API server itself.
     pub(crate) fn is_server(&self) -> bool {
         self.user == "system:apiserver" && self.groups.iter().any(|group| group == "system:masters")
     }
 }
 
-/// One object as the watch cache holds it: the wire bytes and what many readers ask of it, parsed once.
+/// An object in the watch cache: its JSON and the commonly read fields, parsed once.
 #[derive(Clone, Debug)]
 pub struct Encoded {
     /// The object as JSON in its storage version, resource version included.
     pub json: Json,
-    /// The store's revision of its last change.
+    /// The store revision at which the object was last modified.
     pub revision: i64,
     /// `metadata.namespace`, or empty.
     pub namespace: String,
@@ -65,9 +65,9 @@ pub struct Encoded {
 #[derive(Clone, Debug, Default)]
 pub struct Fields {
     selectable: Arc<[Selectable]>,
-    /// All values, one after the other.
+    /// All values, concatenated.
     values: Box<str>,
-    /// Where each of them ends.
+    /// The end offset of each value.
     ends: Box<[u32]>,
 }
 
@@ -81,7 +81,8 @@ impl Fields {
         Self { selectable, ends: ends.collect(), values: values.concat().into() }
     }
 
-    /// The value of a field, empty or its default when the object has none; `None` for fields that are not selectable.
+    /// Returns a field's value, or `None` if the field is not selectable. An unset field yields its default
+    /// or an empty string.
     pub fn get(&self, name: &str) -> Option<&str> {
         let at = self.selectable.iter().position(|field| field.name == name)?;
         let start = at.checked_sub(1).and_then(|before| self.ends.get(before)).copied().unwrap_or(0);
@@ -90,7 +91,7 @@ impl Fields {
 }
 
 impl Encoded {
-    /// An object that is not stored, and so has no revision, name or labels to be selected by.
+    /// Wraps an object that is not stored, and so has no revision, name or labels for selectors.
     pub fn unstored(json: impl Into<Json>) -> Self {
         Self {
             json: json.into(),
@@ -111,7 +112,7 @@ impl Encoded {
             .map_err(Status::internal)
     }
 
-    /// The same object with another text.
+    /// Returns a copy with different JSON.
     pub(crate) fn with_json(&self, json: Json) -> Self {
         Self {
             json,
@@ -125,30 +126,30 @@ impl Encoded {
     }
 }
 
-/// How unknown and duplicate fields are met.
+/// How unknown and duplicate fields are handled.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum FieldValidation {
-    /// Refuse the request.
+    /// Reject the request.
     Strict,
-    /// Drop and warn. The API's default.
+    /// Drop the fields and return a warning. This is the API default.
     #[default]
     Warn,
     /// Drop silently.
     Ignore,
 }
 
-/// Options of the writing verbs.
+/// Options for write requests.
 #[derive(Clone, Debug, Default)]
 pub struct WriteOptions {
-    /// Go through all rules, answer as if stored, store nothing.
+    /// Runs admission and validation and returns the usual response, without persisting anything.
     pub dry_run: bool,
-    /// Owner of the fields written; empty lets the transport's user agent decide before it calls.
+    /// The field manager. If the client omits it, the transport layer derives it from the user agent.
     pub field_manager: String,
-    /// How unknown fields are met.
+    /// How unknown fields are handled.
     pub field_validation: FieldValidation,
-    /// Refuse unless the writer still leads (invariant C4).
+    /// Rejects the write unless the writer is still the leader (invariant C4).
     pub fence: Option<Fence>,
-    /// Takes what webhooks and policies have to say to the audit log.
+    /// Collects audit annotations from webhooks and policies.
     pub audit: AuditAnnotations,
 }
 
@@ -163,25 +164,26 @@ pub enum PatchBody {
     Strategic(Value),
     /// Server-side apply.
     Apply {
-        /// The fields the manager wants.
+        /// The apply configuration.
         object: Value,
         /// Take over conflicting fields.
         force: bool,
     },
 }
 
-/// Options of a list.
+/// Options for list requests.
 #[derive(Clone, Debug, Default)]
 pub struct ListOptions {
     /// Label selector as text.
     pub label_selector: String,
     /// Field selector as text.
     pub field_selector: String,
-    /// At most this many; 0 for all.
+    /// The maximum number of items, or 0 for no limit.
     pub limit: usize,
-    /// Where the last page ended.
+    /// The continue token from the previous page.
     pub continue_token: String,
-    /// Empty: newest, consistent. `"0"`: any. Else see `resource_version_match`.
+    /// Empty requests a consistent read, and `"0"` accepts any version. For other values, see
+    /// `resource_version_match`.
     pub resource_version: String,
     /// Empty, `NotOlderThan` or `Exact`.
     pub resource_version_match: String,
@@ -190,91 +192,94 @@ pub struct ListOptions {
 /// A page of a list, taken from one snapshot.
 #[derive(Clone, Debug)]
 pub struct Listed {
-    /// Revision of the snapshot; goes into `metadata.resourceVersion`.
+    /// The snapshot's revision, returned as `metadata.resourceVersion`.
     pub revision: i64,
     /// Goes into `metadata.continue`.
     pub continue_token: String,
-    /// Goes into `metadata.remainingItemCount`, when known.
+    /// The value of `metadata.remainingItemCount`, if known.
     pub remaining: Option<usize>,
     /// The objects, shared with the cache.
     pub items: Vec<Arc<Encoded>>,
 }
 
-/// Options of a watch.
+/// Options for watch requests.
 #[derive(Clone, Debug, Default)]
 pub struct WatchOptions {
     /// Label selector as text.
     pub label_selector: String,
     /// Field selector as text.
     pub field_selector: String,
-    /// Deliver what happened after this; empty or `"0"` begins with the present objects.
+    /// Start after this resource version. Empty or `"0"` starts with the existing objects.
     pub resource_version: String,
     /// Send bookmarks about once a minute.
     pub bookmarks: bool,
-    /// Send the present objects, then, with `bookmarks`, one that says they are complete.
+    /// Send the existing objects first. With `bookmarks`, a bookmark marks their end.
     pub send_initial_events: bool,
-    /// With `bookmarks`, send one as soon as a watch that resumes has caught up.
+    /// With `bookmarks`, send a bookmark as soon as a resumed watch has caught up.
     pub starts_with_bookmark: bool,
-    /// Watches with the same number get their bookmarks at the same moments, so that those of one client share a write.
+    /// Watches with the same phase receive bookmarks at the same time, so one client's bookmarks can be
+    /// batched in a single write.
     pub bookmark_phase: Option<u64>,
 }
 
-/// What happened to an object, as seen through the selectors of a watch.
+/// The type of a watch event, relative to the watch's selectors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EventKind {
-    /// It appeared or began to match.
+    /// The object was created or started matching the selectors.
     Added,
-    /// It changed.
+    /// The object was modified.
     Modified,
-    /// It went away or ceased to match; the object is the last state, at the revision of the change.
+    /// The object was deleted or stopped matching. The event carries its last state, at the revision of the
+    /// change.
     Deleted,
-    /// No object: everything up to `revision` was delivered.
+    /// Signals that all events up to `revision` were delivered. Carries no object.
     Bookmark,
-    /// As `Bookmark`; the objects that existed at the start are complete.
+    /// A bookmark that marks the end of the initial events.
     InitialEventsEnd,
 }
 
-/// One event of a watch.
+/// A watch event.
 #[derive(Clone, Debug)]
 pub struct Event {
-    /// What happened.
+    /// The event type.
     pub kind: EventKind,
-    /// The object, but for bookmarks.
+    /// The object, or `None` for bookmarks.
     pub object: Option<Arc<Encoded>>,
     /// Revision of the change, or of the bookmark.
     pub revision: i64,
 }
 
-/// The stream of a watch; ends after an `Err`.
+/// A stream of watch events. It ends after an `Err`.
 pub type WatchStream = Pin<Box<dyn Stream<Item = Result<Event, Status>> + Send>>;
 
-/// What a write left behind.
+/// The result of a write.
 #[derive(Clone, Debug)]
 pub struct Written {
-    /// The answer as JSON: the object, or what the subresource answers (Scale, Binding status, ...).
+    /// The JSON response body: the object, or the subresource's response, such as a Scale or a binding's
+    /// Status.
     pub json: Bytes,
-    /// Goes into `Warning` headers.
+    /// Warnings to return in `Warning` headers.
     pub warnings: Vec<String>,
-    /// Whether the object was created by this call (201, also for an apply).
+    /// Whether this request created the object (HTTP 201). A server-side apply can also create it.
     pub created: bool,
 }
 
-/// What a deletion left behind.
+/// The result of a deletion, with warnings.
 #[derive(Clone, Debug)]
 pub struct Deletion {
-    /// What became of the object.
+    /// Whether the object was removed or is terminating.
     pub deleted: Deleted,
-    /// Goes into `Warning` headers.
+    /// Warnings to return in `Warning` headers.
     pub warnings: Vec<String>,
 }
 
-/// What a deletion answered.
+/// The response to a deletion.
 #[derive(Clone, Debug)]
 pub enum Deleted {
-    /// Gone: a `Status` of success.
+    /// The object was removed, and the response is a success `Status`.
     Gone(Status),
-    /// Gone, and of a kind that is shown once more: the object as JSON.
+    /// The object was removed, and its kind returns the deleted object as JSON.
     Removed(Bytes),
-    /// Marked, waiting for finalizers or a grace period: the object as JSON.
+    /// The object is waiting for finalizers or a grace period. Contains the object as JSON.
     Terminating(Bytes),
 }

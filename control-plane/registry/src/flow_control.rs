@@ -1,17 +1,17 @@
-//! The FlowSchemas and PriorityLevelConfigurations that every cluster has, with the names and numbers of Kubernetes.
+//! The default FlowSchemas and PriorityLevelConfigurations, with upstream's names and values.
 //!
-//! The two called `exempt` and `catch-all` of each kind are mandatory: validation refuses to change them. The others are suggested. Every
-//! field that has a default is written out, so that a stored `spec` can be compared with one of these.
+//! `exempt` and `catch-all` are mandatory for both kinds, and validation rejects changes to them. The others
+//! are suggested. All defaulted fields are explicit, so that a stored `spec` can be compared directly.
 
 use serde_json::{Value, json};
 
-/// The group of both kinds.
+/// The API group of FlowSchema and PriorityLevelConfiguration.
 pub const GROUP: &str = "flowcontrol.apiserver.k8s.io";
-/// Schema and level of requests that never wait.
+/// The FlowSchema and priority level for requests that are never queued.
 pub const EXEMPT: &str = "exempt";
-/// Schema and level of requests that nothing else matches.
+/// The FlowSchema and priority level for otherwise unmatched requests.
 pub const CATCH_ALL: &str = "catch-all";
-/// The annotation that says whether servers keep a suggested object as they know it.
+/// The annotation that controls whether servers reset a suggested object to its default spec.
 pub const AUTO_UPDATE: &str = "apf.kubernetes.io/autoupdate-spec";
 
 /// Name, shares, lendable percent, queues and hand size of the suggested levels.

@@ -1,8 +1,9 @@
-//! Decides when a lone server may skip the renewal of a Lease that it holds in `kube-system`.
+//! Decides when the only server of a cluster may skip renewing a Lease that it holds in `kube-system`.
 //!
-//! A renewal only matters to other candidates, and every candidate, including client-go's, polls the Lease with `get`. The holder
-//! asks at its usual interval, so renewals resume within that interval after the first read. The Lease keeps its duration, so
-//! failover takes as long as ever. A candidate that goes unnoticed takes the Lease over, and fencing stops the former holder
+//! A renewal matters only to other leader election candidates, and every candidate, including those built on
+//! client-go, polls the Lease with `get`. The holder checks for such reads at its usual renewal interval, so
+//! renewals resume within one interval after the first read. The lease duration, and thus the failover time,
+//! is unchanged. If a candidate goes unnoticed, it acquires the Lease and fencing stops the former holder
 //! (invariant C4).
 
 use std::{collections::BTreeMap, time::Duration};
@@ -15,7 +16,8 @@ use crate::{Registry, limits};
 
 const NAMESPACE: &str = "kube-system";
 
-/// Activity by Lease name. Only holders in this process add entries, so requests cannot grow it.
+/// Activity by Lease name. Only Lease holders in this process add entries, so client requests cannot grow the
+/// map.
 #[derive(Default)]
 pub(crate) struct IdleLeases(Mutex<BTreeMap<String, Activity>>);
 
@@ -52,10 +54,12 @@ impl IdleLeases {
 }
 
 impl Registry {
-    /// Whether the holder of a Lease in `kube-system`, which last wrote it at `revision`, may skip a renewal: the Lease is unchanged,
-    /// no client has read it lately, and there is no other API server through which one could.
+    /// Whether the holder of a Lease in `kube-system` may skip a renewal. This requires that the Lease is
+    /// unchanged since the holder's write at `revision`, that no client has read it recently, and that no
+    /// other API server exists to serve such reads.
     ///
-    /// While the store is full, holders keep trying, because a successful renewal is their signal to retry failed work.
+    /// Renewals are not skipped while the store is full, because a successful renewal tells the holder to
+    /// retry failed work.
     pub fn may_skip_renewal(&self, name: &str, revision: u64) -> bool {
         let Some(leases) = self.cached(&leases()) else { return false };
         let servers = leases
@@ -68,7 +72,8 @@ impl Registry {
         servers <= 1 && is_unchanged && is_healthy && self.core.idle_leases.skip(name)
     }
 
-    /// The time since the holder of a Lease in `kube-system` last skipped a renewal, which shows that it was alive.
+    /// Returns the time since the holder of a Lease in `kube-system` last skipped a renewal. A skipped
+    /// renewal proves that the holder was alive.
     pub fn since_skipped_renewal(&self, name: &str) -> Option<Duration> {
         let skipped = self.core.idle_leases.0.lock().get(name)?.skipped?;
         Some(skipped.elapsed())

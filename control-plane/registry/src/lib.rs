@@ -1,8 +1,8 @@
-//! The one write path of the API, without HTTP.
+//! The API server's single write path, independent of HTTP.
 //!
-//! Transports (REST, gRPC) parse a request, authenticate and authorize it, and then call one of the verbs of
-//! [`Registry`]. Everything an object goes through lives here, once for all kinds and all callers; a kind adds
-//! a row to the [`Catalog`] and, where it is particular, a strategy.
+//! Transports (REST, gRPC) parse, authenticate and authorize a request, and then call a verb of [`Registry`].
+//! All object processing is implemented here, once for all kinds and callers. Each kind adds a row to the
+//! [`Catalog`] and, for kind-specific behavior, a strategy.
 //!
 //! ```text
 //!  transport --> verbs --> decode, default --> admission::mutate --> ownership, validation, claims
@@ -14,38 +14,42 @@
 //!
 //! # The life of a write
 //!
-//! The current object is taken from the watch cache, changed, defaulted, admitted, validated, encoded once and
-//! committed in a transaction that compares its revision, and whatever must hold with it: that an address is
-//! free, that a leader still leads. If somebody was faster the transaction answers with what is there, and the
-//! change is made again on that. An error found on a state from the cache is checked on a fresh one before the
-//! caller hears of it.
+//! The current object is read from the watch cache, modified, defaulted, admitted, validated and encoded
+//! once. It is committed in a transaction that checks its revision and any other preconditions, such as that
+//! an address is free or that the writer is still the leader. On a conflict, the transaction returns the
+//! stored object and the write is retried against it. An error based on cached state is confirmed against
+//! fresh state before it is returned.
 //!
 //! # The life of a read
 //!
-//! One watch of the store feeds the caches of all resources, so the cache knows the revision up to which it is
-//! complete. A consistent read asks the store for its revision, waits until the cache has reached it, and
-//! takes a snapshot: shared bytes, no copies, no decoding. Pages of a list come from one snapshot.
+//! A single store watch feeds the caches of all resources, so each cache knows the revision up to which it is
+//! complete. A consistent read gets the store's revision, waits for the cache to reach it, and takes a
+//! snapshot without copying or decoding. All pages of a list come from one snapshot.
 //!
 //! # Invariants
 //!
-//! - C1: storage takes only `Admitted` objects, and only `admission` makes them.
-//! - C3: an unknown field is kept or reported, by the schema check at the entrance.
+//! - C1: storage accepts only `Admitted` objects, and only `admission` creates them.
+//! - C3: the schema check on decoding either keeps or reports an unknown field.
 //! - C4: a fenced write carries the revision of the lease that was checked.
-//! - C5: lists that multiply have limits, and heavy requests leave the threads that serve, see [`offload`].
-//! - C7: a registry that cannot confirm that it is current ends its watches and says so, see [`Readiness`].
-//! - C9: no read returns a purged value, and no list or watch in a namespace returns objects of an earlier namespace of that name.
-//! - S3: a cache applies changes and registers watchers under one lock; a watcher that falls behind its bound
-//!   is cut off, and resumes.
-//! - S4: a read without a resource version, and a list or watch with `"0"`, is not older than any write acknowledged before it.
+//! - C5: list fields whose processing cost is the product of their lengths have size limits, and heavy
+//!   requests do not block the async worker threads; see [`offload`].
+//! - C7: a registry that cannot confirm that it is current closes its watches and reports itself stale; see
+//!   [`Readiness`].
+//! - C9: no read returns a purged value, and no list or watch in a namespace returns objects of an earlier
+//!   namespace of that name.
+//! - S3: a cache applies changes and registers watchers under one lock. A watcher whose queue overflows is
+//!   disconnected, and its client resumes from the last resource version.
+//! - S4: a read without a resource version, or a list or watch with resource version `"0"`, reflects every
+//!   write that was acknowledged before the request.
 //! - S8: the bounds are in [`limits`].
 //!
-//! Values of chosen resources are encrypted on their way to the store, see [`encryption`]. Every write records its author, and
-//! earlier states can be read, see [`past`].
+//! Configured resources are encrypted at rest; see [`encryption`]. Every write records its author, and
+//! historical state can be read; see [`past`].
 //!
-//! # Not here
+//! # Out of scope
 //!
-//! Authentication, authorization, audit, HTTP, discovery and tables are the transport's. Objects that need a
-//! controller (endpoints, tokens, the contents of a namespace that goes) are made by controllers.
+//! The transport layer handles authentication, authorization, auditing, HTTP, discovery and table output.
+//! Controllers manage endpoints, tokens and namespace cleanup.
 
 pub mod admission;
 mod audit;

@@ -1,4 +1,4 @@
-//! What can be set about the registry.
+//! Registry configuration.
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
@@ -15,9 +15,11 @@ pub enum Apis {
     /// All of Kubernetes.
     #[default]
     Kubernetes,
-    /// What any control plane needs: namespaces, custom resources, RBAC, service accounts, Secrets, ConfigMaps, Leases, Events, quotas,
-    /// certificate signing requests, APIServices, reviews, and the configuration of admission and flow control. There are no pods, nodes,
-    /// Services or volumes, so webhooks must be given by URL. A server refuses to start like this on the data of a Kubernetes cluster.
+    /// Only the resources that every control plane needs: namespaces, custom resources, RBAC, service
+    /// accounts, Secrets, ConfigMaps, Leases, Events, quotas, certificate signing requests, APIServices,
+    /// reviews, and admission and flow control configuration. There are no pods, nodes, Services or volumes,
+    /// so webhooks must be configured by URL. In this mode, a server refuses to start on the data of a
+    /// Kubernetes cluster.
     Generic,
 }
 
@@ -47,13 +49,13 @@ impl Apis {
     }
 }
 
-/// Says which version of Kubernetes is to be served now. By default that is always the binary's own.
+/// Provides the Kubernetes version to serve. Defaults to the binary's version.
 #[derive(Clone)]
 pub struct VersionSource(Arc<dyn Fn() -> KubernetesVersion + Send + Sync>);
 
 impl VersionSource {
-    /// `version` must not block. It is asked before the registry is ready, before a client is told that a resource does not exist, and by
-    /// [`Registry::follow_version`](crate::Registry::follow_version).
+    /// `version` must not block. It is called before the registry becomes ready, before reporting that a
+    /// resource does not exist, and by [`Registry::follow_version`](crate::Registry::follow_version).
     pub fn new(version: impl Fn() -> KubernetesVersion + Send + Sync + 'static) -> Self {
         Self(Arc::new(version))
     }
@@ -75,26 +77,26 @@ impl fmt::Debug for VersionSource {
     }
 }
 
-/// What is wrong with [`Options`].
+/// A validation error in [`Options`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{field}: {why}")]
 #[non_exhaustive]
 pub struct InvalidOptions {
-    /// The option, as a configuration file names it.
+    /// The option's name in the configuration file.
     pub field: &'static str,
-    /// What is wrong with its value.
+    /// Why the value is invalid.
     pub why: String,
 }
 
-/// Options of the registry. Every member of a cluster must be given the same.
+/// Registry options. They must be identical on every server of a cluster.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Options {
-    /// Addresses of Services, the primary family first; default `10.96.0.0/12`, as kubeadm has it.
+    /// Service CIDRs, primary IP family first; default `10.96.0.0/12`, as in kubeadm.
     pub service_cidrs: Vec<IpNet>,
-    /// First port of NodePort services; default 30000.
+    /// First port of the NodePort range; default 30000.
     pub node_port_min: u16,
-    /// Last port of NodePort services; default 32767.
+    /// Last port of the NodePort range; default 32767.
     pub node_port_max: u16,
     /// DNS suffix of the cluster; default `cluster.local`.
     pub cluster_domain: String,
@@ -104,30 +106,33 @@ pub struct Options {
     pub default_toleration_s: i64,
     /// Time between bookmarks, in milliseconds; default one minute.
     pub bookmark_period_ms: u64,
-    /// What pods may do where no label of their namespace says otherwise; default everything.
+    /// Pod Security defaults and exemptions; default `privileged`.
     pub pod_security: PodSecurityConfiguration,
-    /// Whether Services may have no new `externalIPs`; default false. They are how one tenant takes the traffic of another (CVE-2020-8554).
+    /// Whether to reject new `externalIPs` on Services; default false. They let one tenant intercept
+    /// another's traffic (CVE-2020-8554).
     pub deny_service_external_ips: bool,
-    /// Whether claims and volumes stay until nobody uses them; default true. A controller that removes their finalizers must run.
+    /// Whether claims and volumes are protected from deletion while in use; default true. Requires a
+    /// controller that removes their finalizers.
     pub protect_storage_in_use: bool,
-    /// Whether a cluster without a StorageClass gets that of local volumes; default true.
+    /// Whether to create the local volume StorageClass if no class exists; default true.
     pub default_storage_class: bool,
-    /// Whether a cluster without an IngressClass gets that of the built-in proxy; default true.
+    /// Whether to create the built-in proxy's IngressClass if no class exists; default true.
     pub default_ingress_class: bool,
     /// Names of admission plugins that do not run, such as `ServiceAccount`; default none.
     pub disabled_admission_plugins: Vec<String>,
-    /// The admission plugins; default the built-in ones.
+    /// The admission plugins. Defaults to the built-in plugins.
     #[serde(skip)]
     pub admission: admission::Registry,
-    /// One entry for each CustomResourceDefinition that this server was built with, by name. Servers may differ during an upgrade.
+    /// A converter for each CustomResourceDefinition that this server was built with, keyed by CRD name. The
+    /// set may differ between servers during an upgrade.
     #[serde(skip)]
     pub converters: BTreeMap<String, Converter>,
-    /// Which built-in resources are served; default all of Kubernetes.
+    /// The built-in resources to serve. Defaults to all Kubernetes resources.
     pub apis: Apis,
-    /// Which version of Kubernetes is served; default the newest.
+    /// The Kubernetes version to serve. Defaults to the newest.
     #[serde(skip)]
     pub version: VersionSource,
-    /// Whether and for how long the past is kept.
+    /// Whether history is enabled, and its retention.
     #[serde(skip)]
     pub history: crate::past::Options,
     /// Whether CRD schemas are compiled without a blocking thread, as a simulation requires; default false.
@@ -163,7 +168,7 @@ impl Default for Options {
 }
 
 impl Options {
-    /// Checks that the options make sense together.
+    /// Validates the options and returns the first error.
     pub fn validate(&self) -> Result<(), InvalidOptions> {
         let invalid = |field: &'static str, why: &str| InvalidOptions { field, why: why.to_owned() };
         match self.service_cidrs.as_slice() {

@@ -1,6 +1,7 @@
-//! What the registry asks of others while it writes: webhooks that judge, change or convert objects, and who may do what.
+//! External dependencies of the write path: admission and conversion webhooks, and the authorizer.
 //!
-//! The registry knows no HTTP and no rules of access. The transport that serves it has both, and lends them.
+//! The registry implements neither HTTP nor authorization. The transport layer provides both through these
+//! traits.
 
 use std::time::Duration;
 
@@ -10,38 +11,38 @@ use serde_json::Value;
 
 use crate::contract::Caller;
 
-/// Why a webhook gave no answer that can be used.
+/// An error from calling a webhook.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
-    /// It did not answer in time.
+    /// The call timed out.
     #[error("Post {url:?}: context deadline exceeded")]
     Timeout {
-        /// What was called.
+        /// The webhook URL.
         url: String,
     },
-    /// It answered with another status than success.
+    /// The webhook returned an unsuccessful HTTP status.
     #[error("{0}")]
     Refused(String),
-    /// It cannot be reached, or what it is called by cannot be used.
+    /// The webhook is unreachable, or its client configuration is invalid.
     #[error("Post {url:?}: {why}")]
     Unreachable {
-        /// What was called.
+        /// The webhook URL.
         url: String,
-        /// Why that failed.
+        /// The cause of the failure.
         why: String,
     },
 }
 
-/// Decides what callers may do, for expressions and rules of admission that ask.
+/// The authorizer used by admission plugins and CEL expressions.
 pub trait Authorization: Send + Sync {
-    /// The decision about one question; it neither blocks nor takes long.
+    /// Performs one authorization check. Must be fast and must not block.
     fn decide(&self, caller: &Caller, check: &expressions::Check<'_>, verb: &str) -> expressions::Decision;
 }
 
 /// Calls webhooks.
 #[async_trait]
 pub trait Webhooks: Send + Sync {
-    /// Posts a JSON body to what `config` names, and answers the body of a 200. `config` is a `WebhookClientConfig`: a `url` or a `service`,
-    /// and the CA that its certificate must come from.
+    /// Posts JSON to a webhook and returns the body of a 200 response. `config` is a `WebhookClientConfig`: a
+    /// `url` or `service`, and a CA bundle.
     async fn call(&self, config: &Value, body: Bytes, timeout: Duration) -> Result<Bytes, CallError>;
 }

@@ -1,4 +1,4 @@
-//! What a server holds in memory for the past. The verbs' core owns it, and must not know how the past is read.
+//! In-memory state for historical reads. `Core` owns it, but must not depend on the `past` module.
 
 use std::sync::Arc;
 
@@ -9,24 +9,26 @@ use tokio::{
 
 use crate::{Catalog, limits};
 
-/// The field manager of undelete and rollback. Its writes store the `managedFields` that they carry and take over no field.
+/// The field manager for undelete and rollback. Its writes store the supplied `managedFields` and take
+/// ownership of no fields.
 ///
-/// This grants nothing: any client that may update an object can replace its `managedFields` with a second write.
+/// Using this field manager grants no extra privilege: any client that may update an object can replace its
+/// `managedFields` with a second write.
 pub const FIELD_MANAGER: &str = "kontiki-history";
 
-/// The moment that a registry of the past shows.
+/// The revision and catalog of a historical view.
 pub(crate) struct View {
     pub(crate) revision: i64,
     pub(crate) catalog: Arc<Catalog>,
 }
 
-/// What all readers of the past in one server share.
+/// State shared by all historical reads on one server.
 pub(crate) struct Shared {
-    /// Scans that run at once.
+    /// Limits concurrent scans.
     pub(crate) scans: Semaphore,
-    /// KiB of objects that were listed and are not sent yet.
+    /// The memory budget, in KiB, for listed objects that have not been sent yet.
     pub(crate) held_kib: Arc<Semaphore>,
-    /// The latest views and their last use, the newest last.
+    /// Cached views with their last use, most recent last.
     pub(crate) views: Mutex<Vec<(Arc<View>, Instant)>>,
 }
 

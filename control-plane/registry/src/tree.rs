@@ -1,10 +1,10 @@
-//! Small steps on JSON trees. Edits do not fail: what is not there is made, what is of the wrong type is left
-//! for the schema check to report.
+//! Helpers for editing JSON values. Edits never fail: missing parents are created, and values of the wrong
+//! type are left for the schema check to report.
 
 use api::{Status, pointer::Pointer as _};
 use serde_json::{Map, Value};
 
-/// The parts of an object that are missing from its tree, as canonical JSON.
+/// The parts of an object that were left unparsed, as canonical JSON.
 #[derive(Debug, Default)]
 pub(crate) struct Unparsed {
     pub(crate) managed_fields: Option<String>,
@@ -13,7 +13,7 @@ pub(crate) struct Unparsed {
 }
 
 impl Unparsed {
-    /// Moves the fields of the spec into `object`.
+    /// Parses the unparsed spec fields and moves them into `object`.
     pub(crate) fn restore_spec(&mut self, object: &mut Value) -> Result<(), Status> {
         for (name, text) in std::mem::take(&mut self.spec) {
             set(object, &["spec", name], serde_json::from_str::<Value>(&text).map_err(Status::internal)?);
@@ -22,11 +22,12 @@ impl Unparsed {
     }
 }
 
-/// The object below `path`, made where missing; `None` when something else is in the way.
+/// Returns the object at `path`, creating it if missing. Returns `None` if the path contains a non-object
+/// value.
 pub(crate) fn object_at<'a>(root: &'a mut Value, path: &[&str]) -> Option<&'a mut Map<String, Value>> {
     let mut at = root.as_object_mut()?;
     for part in path {
-        // An entry would allocate its key, which is nearly always there.
+        // Avoid the entry API, which would allocate a key that almost always exists already.
         if !at.contains_key(*part) {
             at.insert((*part).to_owned(), Value::Null);
         }
@@ -39,7 +40,7 @@ pub(crate) fn object_at<'a>(root: &'a mut Value, path: &[&str]) -> Option<&'a mu
     Some(at)
 }
 
-/// Sets a value, making the way to it.
+/// Sets a value, creating missing parents.
 pub(crate) fn set(root: &mut Value, path: &[&str], value: impl Into<Value>) {
     if let Some((last, way)) = path.split_last()
         && let Some(parent) = object_at(root, way)
@@ -48,7 +49,7 @@ pub(crate) fn set(root: &mut Value, path: &[&str], value: impl Into<Value>) {
     }
 }
 
-/// Sets a value unless there is one.
+/// Sets a value if it is absent or null.
 pub(crate) fn set_default(root: &mut Value, path: &[&str], value: impl Into<Value>) {
     if let Some((last, way)) = path.split_last()
         && let Some(parent) = object_at(root, way)
@@ -68,7 +69,7 @@ pub(crate) fn take(root: &mut Value, path: &[&str]) -> Option<Value> {
     at.remove(*last)
 }
 
-/// Makes the value at `path` what it is in `from`, or absent.
+/// Copies the value at `path` from `from` to `to`, or removes it if `from` has none.
 pub(crate) fn copy(from: &Value, to: &mut Value, path: &[&str]) {
     match find(from, path) {
         same if same == find(to, path) => {}
@@ -81,7 +82,7 @@ fn find<'a>(root: &'a Value, path: &[&str]) -> Option<&'a Value> {
     path.iter().try_fold(root, |value, part| value.get(*part))
 }
 
-/// The items of a list below an object, to be changed.
+/// Iterates mutably over the list at `pointer`, if any.
 pub(crate) fn items_mut<'a>(root: &'a mut Value, pointer: &str) -> impl Iterator<Item = &'a mut Value> {
     root.at_mut(pointer).and_then(Value::as_array_mut).into_iter().flatten()
 }

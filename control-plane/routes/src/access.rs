@@ -7,51 +7,51 @@ use ipnet::IpNet;
 
 use crate::backends::Target;
 
-/// A request has to pass all of this.
+/// The access checks of a rule. A request must pass all of them.
 #[derive(Clone, Debug, Default)]
 pub struct Access {
-    /// Where clients may come from; everywhere when empty.
+    /// The allowed client CIDRs. Empty allows all.
     pub allowed: Vec<IpNet>,
-    /// Where they may not come from.
+    /// The denied client CIDRs.
     pub denied: Vec<IpNet>,
-    /// How much one client may ask.
+    /// Per-client rate and concurrency limits.
     pub limits: ClientLimits,
-    /// Users and passwords.
+    /// Basic authentication, if required.
     pub basic: Option<Arc<BasicAuthentication>>,
-    /// A server that is asked about each request.
+    /// External authentication, if required.
     pub external: Option<Arc<ExternalAuthentication>>,
 }
 
 impl Access {
-    /// Whether everybody may ask.
+    /// Returns whether there are no address restrictions and no authentication.
     pub fn is_open(&self) -> bool {
         self.allowed.is_empty() && self.denied.is_empty() && self.basic.is_none() && self.external.is_none()
     }
 
-    /// Whether a client may come from this address.
+    /// Returns whether the client address is allowed.
     pub fn admits(&self, client: IpAddr) -> bool {
         let has = |ranges: &[IpNet]| ranges.iter().any(|range| range.contains(&client));
         (self.allowed.is_empty() || has(&self.allowed)) && !has(&self.denied)
     }
 }
 
-/// What one client may ask of one Ingress on one node.
+/// Request limits per client, Ingress and node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClientLimits {
-    /// The limits by second and by minute.
+    /// The per-second and per-minute rate limits.
     pub rates: [Option<Rate>; 2],
-    /// Requests that are open at once.
+    /// The maximum number of concurrent requests.
     pub open_max: Option<u32>,
-    /// Clients without limits.
+    /// Client CIDRs that are exempt from the limits.
     pub exempt: Vec<IpNet>,
 }
 
-/// A limit of the rate of requests.
+/// A request rate limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rate {
-    /// The time between two requests, in the long run.
+    /// The interval between requests at the sustained rate.
     pub interval: Duration,
-    /// Requests that may come ahead of their time.
+    /// The number of requests allowed in a burst above that rate.
     pub burst: u32,
 }
 
@@ -60,28 +60,29 @@ pub struct Rate {
 pub struct BasicAuthentication {
     /// The value of `WWW-Authenticate`.
     pub challenge: HeaderValue,
-    /// Hashes of passwords by user, as `htpasswd` writes them.
+    /// Password hashes by user, in `htpasswd` format.
     pub users: BTreeMap<String, String>,
 }
 
-/// A server that gets the headers of each request, and lets it pass by a status of success.
+/// An external authentication server. It receives each request's headers, and allows the request by
+/// responding with a success status.
 #[derive(Debug)]
 pub struct ExternalAuthentication {
-    /// Whether it speaks HTTPS.
+    /// Whether the server uses HTTPS.
     pub is_secure: bool,
-    /// Its name. `$host` stands for the host of the request.
+    /// The server's hostname. `$host` expands to the request's host.
     pub host: String,
-    /// Its port.
+    /// The server's port.
     pub port: u16,
-    /// Its pods, if the name is that of a Service. Other names are looked up.
+    /// The backend, if the host names a Service. Other hosts are resolved through DNS.
     pub service: Option<Target>,
     /// Path and query, with [variables](crate::variables).
     pub path: String,
-    /// The method that it is asked with.
+    /// The HTTP method of the authentication request.
     pub method: Method,
-    /// Headers of its answer that pods get, in place of what the client sent.
+    /// The authentication response headers to pass to the backend, replacing any sent by the client.
     pub response_headers: Vec<HeaderName>,
-    /// Where clients are sent that it does not know, with [variables](crate::variables).
+    /// The URL to which unauthenticated clients are redirected, with [variables](crate::variables).
     pub sign_in: Option<String>,
 }
 

@@ -1,5 +1,5 @@
-//! Session affinity: a cookie keeps a client with one pod. Its value is a hash of the pod's address, so every node
-//! understands what another has set.
+//! Cookie-based session affinity. The cookie value is a hash of the pod's address, so it is valid on every
+//! node.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -7,25 +7,25 @@ use http::{HeaderMap, HeaderValue, header};
 
 use crate::backends::Backend;
 
-/// The cookie of a rule.
+/// A rule's session cookie settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Affinity {
-    /// Its name.
+    /// The cookie name.
     pub name: String,
-    /// What follows its value, such as `; Path=/; HttpOnly`.
+    /// The cookie attributes, such as `; Path=/; HttpOnly`.
     pub attributes: String,
-    /// Whether it is marked `Secure` for plain requests, too.
+    /// Whether to set `Secure` even for plain HTTP requests.
     pub is_always_secure: bool,
 }
 
 impl Affinity {
-    /// The pod that a request has a session with, while it is one of the backend.
+    /// Returns the pod that the request's cookie identifies, if it is still in the backend.
     pub fn pod(&self, headers: &HeaderMap, backend: &Backend) -> Option<SocketAddr> {
         let wanted = u64::from_str_radix(cookie(headers, &self.name)?, 16).ok()?;
         backend.pods.iter().copied().find(|pod| hash(*pod) == wanted)
     }
 
-    /// The value of `Set-Cookie` that begins a session with a pod.
+    /// Returns the `Set-Cookie` value that starts a session with a pod.
     pub fn set_cookie(&self, pod: SocketAddr, is_secure: bool) -> Option<HeaderValue> {
         let secure = if is_secure || self.is_always_secure { "; Secure" } else { "" };
         format!("{}={:016x}{}{secure}", self.name, hash(pod), self.attributes).try_into().ok()
@@ -40,7 +40,7 @@ pub(crate) fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> 
     pairs.find(|(known, _)| *known == name).map(|(_, value)| value)
 }
 
-/// FNV-1a. It must stay the same in all versions, or an upgrade would end all sessions.
+/// Hashes an address with FNV-1a. It must be stable across versions, or an upgrade would reset all sessions.
 fn hash(pod: SocketAddr) -> u64 {
     let address = match pod.ip() {
         IpAddr::V4(address) => address.to_ipv6_mapped(),

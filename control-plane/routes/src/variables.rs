@@ -1,4 +1,4 @@
-//! The variables of nginx, such as `$host`, in the URLs that annotations name.
+//! Expands nginx variables, such as `$host`, in annotation URLs.
 
 use std::{borrow::Cow, net::IpAddr};
 
@@ -6,12 +6,12 @@ use http::{HeaderMap, Method, Uri, header, uri::PathAndQuery};
 
 use crate::{Owner, limits};
 
-/// The request whose values the variables take.
+/// The request data that variables expand to.
 #[derive(Clone, Copy)]
 pub struct Variables<'a> {
     /// `http` or `https`.
     pub scheme: &'a str,
-    /// In lower case, without the port.
+    /// The lowercase host, without the port.
     pub host: &'a str,
     /// The port that the client connected to.
     pub port: u16,
@@ -28,8 +28,8 @@ pub struct Variables<'a> {
 }
 
 impl<'a> Variables<'a> {
-    /// Replaces `$name` and `${name}`; `$1` to `$9` come from `groups`. Nothing if a variable is unknown, or the result
-    /// is longer than [`limits::URL_BYTES_MAX`].
+    /// Expands `$name` and `${name}`, taking `$1` to `$9` from `groups`. Returns `None` if a variable is
+    /// unknown or the result exceeds [`limits::URL_BYTES_MAX`].
     pub fn expand(&self, template: &str, groups: &[&str]) -> Option<String> {
         let (mut text, mut rest) = (String::new(), template);
         while let Some((before, after)) = rest.split_once('$') {
@@ -39,7 +39,7 @@ impl<'a> Variables<'a> {
                 Err(_) => self.value(name)?,
             };
             text.push_str(before);
-            // Headers may hold what no URL does, such as blanks.
+            // Headers may contain characters that are invalid in a URL, such as spaces.
             text.push_str(&api::percent::encode_except(&value, |byte| {
                 byte.is_ascii_graphic() && !b"\"#<>`".contains(&byte)
             }));
@@ -80,7 +80,7 @@ impl<'a> Variables<'a> {
     }
 }
 
-/// Whether all variables of a text are known.
+/// Whether a template uses only known variables.
 pub fn are_known(template: &str) -> bool {
     let empty = Variables {
         scheme: "",
@@ -95,7 +95,7 @@ pub fn are_known(template: &str) -> bool {
     empty.expand(template, &[]).is_some()
 }
 
-/// The name at the start of what follows a `$`, and the rest.
+/// Splits the text after a `$` into the variable name and the remainder.
 fn split_name(text: &str) -> Option<(&str, &str)> {
     if let Some(braced) = text.strip_prefix('{') {
         return braced.split_once('}');
@@ -107,7 +107,7 @@ fn split_name(text: &str) -> Option<(&str, &str)> {
     Some(text.split_at(length))
 }
 
-/// The value of the first `name=value`.
+/// Returns the value of the first `name=value` pair with the given name.
 fn find<'a>(pairs: impl Iterator<Item = &'a str>, name: &str) -> &'a str {
     let mut pairs = pairs.filter_map(|pair| pair.trim().split_once('='));
     pairs.find(|(known, _)| known.eq_ignore_ascii_case(name)).map_or("", |(_, value)| value)

@@ -1,6 +1,6 @@
 //! Gang scheduling.
 //!
-//! Gangs: pods that are of use only together, so that a number of them get nodes at once or none does.
+//! A gang is scheduled all-or-nothing: either a minimum number of its pods get nodes, or none does.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -11,16 +11,17 @@ use serde::Deserialize;
 
 use crate::pod::Pod;
 
-/// The gang of a pod, as a [plugin](crate::SchedulerPlugin::permit) sees it.
+/// A pod's gang membership, as reported by a [plugin](crate::SchedulerPlugin::permit).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Membership {
-    /// Equal for all members.
+    /// Identifies the gang.
     pub group: ObjectKey,
-    /// How many members must have nodes. With `None`, the PodGroup that `group` names says that.
+    /// Minimum number of members that must have nodes. If `None`, it is read from the PodGroup named by
+    /// `group`.
     pub min_member: Option<usize>,
 }
 
-/// The part of a PodGroup that is read.
+/// The PodGroup fields that the scheduler uses.
 #[derive(Debug, Deserialize)]
 pub(crate) struct PodGroup {
     metadata: ObjectMeta,
@@ -50,16 +51,17 @@ impl Cached for PodGroup {
     }
 }
 
-/// Who belongs to which gang.
+/// An index of gang membership.
 #[derive(Debug, Default)]
 pub(crate) struct Gangs {
-    /// UIDs, each with whether the pod has succeeded. Those have done their part, so the last ones of a Job need not wait for others.
+    /// Each gang's pod UIDs, and whether each pod has succeeded. Succeeded pods still count, so that a Job's
+    /// last pods are not blocked.
     members: HashMap<ObjectKey, BTreeMap<String, bool>>,
     groups: HashMap<String, ObjectKey>,
 }
 
 impl Gangs {
-    /// A pod appeared or changed.
+    /// Adds or updates a pod.
     pub(crate) fn put(&mut self, pod: &Pod, membership: Option<Membership>) {
         self.remove(&pod.uid);
         let counts = pod.succeeded || !(pod.finished || pod.terminating || pod.gated);

@@ -1,4 +1,4 @@
-//! Which nodes have which images, as their `status.images` says.
+//! An index of the images in each node's `status.images`.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -6,12 +6,12 @@ use k8s_openapi::api::core::v1::ContainerImage;
 
 use crate::{cluster::Slot, limits::NODE_IMAGE_NAMES_MAX};
 
-/// What goes by one name.
+/// The size and locations of one image.
 #[derive(Debug)]
 pub struct Image {
-    /// As the node says that reported it last.
+    /// The most recently reported size.
     pub size_bytes: i64,
-    /// The nodes that have it.
+    /// The nodes that have the image.
     pub slots: Vec<Slot>,
 }
 
@@ -19,7 +19,7 @@ pub struct Image {
 #[derive(Debug, Default)]
 pub struct Images {
     by_name: HashMap<Arc<str>, Image>,
-    /// The names that each node has, sorted.
+    /// Each node's sorted image names.
     by_slot: HashMap<Slot, Vec<Arc<str>>>,
 }
 
@@ -29,7 +29,7 @@ impl Images {
         self.by_name.get(name)
     }
 
-    /// A node has these images now; none if it is gone.
+    /// Replaces a node's images. Pass an empty list for a deleted node.
     pub(crate) fn put(&mut self, slot: Slot, images: &[ContainerImage]) {
         let named = images.iter().flat_map(|image| {
             image.names.iter().flatten().map(move |name| (name.as_str(), image.size_bytes.unwrap_or(0)))

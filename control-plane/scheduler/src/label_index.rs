@@ -1,4 +1,4 @@
-//! Values by namespace and label, so that a cycle does not match a selector against all that a namespace has.
+//! An index by namespace and label, so that a cycle need not match a selector against a whole namespace.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -7,7 +7,7 @@ use std::{
 
 use client::labels::Labels;
 
-/// A hash of a namespace and a label, or of a namespace alone. Two that collide only add candidates.
+/// A hash of a namespace and an optional label. Collisions only add candidates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Entry(u64);
 
@@ -18,7 +18,7 @@ impl Entry {
         Self(hasher.finish())
     }
 
-    /// One for each label, and one for the namespace.
+    /// Returns one entry per label, plus one for the namespace.
     pub(crate) fn all(namespace: &str, labels: Option<&Labels>) -> impl Iterator<Item = Self> {
         labels.into_iter().flatten().map(Some).chain([None]).map(move |label| Self::new(namespace, label))
     }
@@ -51,7 +51,7 @@ impl<T: Ord> LabelIndex<T> {
         self.0.get(&entry).into_iter().flatten()
     }
 
-    /// The values under the rarest of these labels.
+    /// Returns the values indexed under the least common of these labels.
     pub(crate) fn rarest<'a>(
         &'a self,
         namespace: &str,

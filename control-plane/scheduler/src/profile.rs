@@ -1,4 +1,4 @@
-//! A profile: which plugins judge the pods that name it in `spec.schedulerName`, with which weights and settings.
+//! Scheduling profiles: the plugins, weights and settings that `spec.schedulerName` selects.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,16 +11,16 @@ use crate::plugins::{
     resources_fit::{ResourcesFit, Strategy},
 };
 
-/// The profile of pods that name none.
+/// The name of the default profile.
 pub const DEFAULT: &str = "default-scheduler";
 /// The built-in profile that fills nodes one after another.
 pub const BIN_PACKING: &str = "kontiki-bin-packing";
 
-/// One way to schedule. The default is kube-scheduler's.
+/// A scheduling profile. The default matches kube-scheduler's.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct Profile {
-    /// What pods call it.
+    /// The `spec.schedulerName` that selects this profile.
     pub name: String,
     /// Names of the plugins whose filter does not run.
     pub disabled_filters: BTreeSet<String>,
@@ -28,7 +28,7 @@ pub struct Profile {
     pub weights: BTreeMap<String, i64>,
     /// The `args` of registered plugins, by plugin name.
     pub args: BTreeMap<String, Value>,
-    /// Names of the plugins whose PostFilter does not run. With `DefaultPreemption` among them, it evicts no pods to make room.
+    /// Names of the plugins whose PostFilter does not run. Including `DefaultPreemption` disables preemption.
     pub disabled_post_filters: BTreeSet<String>,
     /// Settings of NodeResourcesFit.
     pub fit: ResourcesFit,
@@ -36,9 +36,9 @@ pub struct Profile {
     pub balance: BalancedAllocation,
     /// Settings of NodeAffinity.
     pub node_affinity: NodeAffinity,
-    /// What the required affinity of placed pods counts for in the preference of nodes.
+    /// The scoring weight of existing pods' required affinity terms.
     pub hard_pod_affinity_weight: i64,
-    /// How pods of one workload keep apart unless they state constraints of their own.
+    /// Default topology spread constraints for pods that specify none.
     pub default_spread: Defaults,
 }
 
@@ -60,7 +60,8 @@ impl Default for Profile {
 }
 
 impl Profile {
-    /// Prefers the fullest node that fits, so that others become empty and can go. What a pod asks for itself still holds.
+    /// A profile that prefers the fullest feasible node, so that other nodes empty out and can be removed. A
+    /// pod's own constraints still apply.
     pub fn bin_packing() -> Self {
         let mut profile = Self {
             name: BIN_PACKING.to_owned(),
@@ -73,7 +74,7 @@ impl Profile {
         profile
     }
 
-    /// Whether a plugin may refuse nodes.
+    /// Whether a plugin's filter is enabled.
     pub fn filters(&self, plugin: &str) -> bool {
         !self.disabled_filters.contains(plugin)
     }

@@ -1,8 +1,8 @@
-//! Decodes only the fields of a pod that [`Pod::read`](crate::pod::Pod::read) reads. Who needs another field there adds it here,
-//! and checks that [`decoder`](crate::known::decoder) does not skip it.
+//! Decodes only the pod fields that [`Pod::read`](crate::pod::Pod::read) uses. To use another field, add it
+//! here and check that [`decoder`](crate::known::decoder) does not skip it.
 //!
-//! Every change of every pod is decoded, and all pods at a start. Most of that time would go to probes, mounts, environment and
-//! the states of containers.
+//! The scheduler decodes every pod at startup and on each change. Full decoding would spend most of its time
+//! on probes, mounts, environment variables and container states.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ use k8s_openapi::{
 };
 use serde::Deserialize;
 
-/// A part of a pod, under the names that the API has.
+/// The subset of Pod fields that the scheduler uses.
 #[derive(Deserialize)]
 pub(crate) struct Projection {
     metadata: ObjectMeta,

@@ -1,4 +1,4 @@
-//! What plugins have reserved for a pod between the choice of its node and its binding.
+//! Plugin reservations held between node selection and binding.
 
 use std::panic::AssertUnwindSafe;
 
@@ -7,8 +7,8 @@ use futures::FutureExt as _;
 
 use crate::{framework::Reserved, limits::PRE_BIND_TIMEOUT};
 
-/// The reservations of one pod, each with the name of its plugin. Dropping them unreserves them, so no way on which a pod can fail
-/// forgets to.
+/// One pod's reservations, each with its plugin's name. Dropping them runs Unreserve, which covers every
+/// failure path.
 #[derive(Default)]
 pub(crate) struct Reservations(Vec<(String, Box<dyn Reserved>)>);
 
@@ -21,7 +21,7 @@ impl Reservations {
         self.0.is_empty()
     }
 
-    /// Runs PreBind of each plugin in order, until one fails.
+    /// Runs each plugin's PreBind in order, stopping at the first failure.
     pub(crate) async fn pre_bind(&mut self, client: &Client) -> Result<(), String> {
         for (plugin, reserved) in &mut self.0 {
             // Called within the future, so that a panic before the plugin's first await is caught too.
@@ -37,7 +37,7 @@ impl Reservations {
         Ok(())
     }
 
-    /// The pod is bound.
+    /// Runs PostBind for each reservation.
     pub(crate) fn post_bind(mut self) {
         for (_, reserved) in self.0.drain(..) {
             isolated("running a PostBind plugin", || reserved.post_bind());

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
-/// Whether labels satisfy a selector; no selector matches nothing, an empty one everything.
+/// Whether `labels` satisfy a selector. A missing selector matches nothing, and an empty one matches
+/// everything.
 pub fn labels_match(selector: Option<&LabelSelector>, labels: &BTreeMap<String, String>) -> bool {
     selector.is_some_and(|selector| client::labels::matches(selector, Some(labels)))
 }

@@ -1,4 +1,4 @@
-//! Volumes, claims and classes as the scheduler sees them, and what it decided about claims that wait for a node.
+//! The scheduler's cache of volumes, claims and storage classes, and its assumed volume bindings.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -8,16 +8,16 @@ use k8s_openapi::api::{
     storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass},
 };
 
-/// What becomes of a claim whose pod got a node.
+/// How to bind a claim once its pod has a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decision {
-    /// It gets this volume, which exists.
+    /// Bind the claim to this existing volume.
     Volume(String),
-    /// A volume is made for it that this node reaches.
+    /// Provision a volume that is accessible from this node.
     Node(String),
 }
 
-/// What there is.
+/// The cached storage objects.
 #[derive(Debug, Default)]
 pub struct Storage {
     /// Claims by namespace and name.
@@ -26,34 +26,34 @@ pub struct Storage {
     pub volumes: HashMap<String, Arc<PersistentVolume>>,
     /// StorageClasses by name.
     pub classes: HashMap<String, Arc<StorageClass>>,
-    /// What CSI drivers say of each node.
+    /// CSINodes by node name.
     pub drivers: HashMap<String, Arc<CSINode>>,
-    /// CSI drivers by name: some say how much room there is.
+    /// CSIDrivers by name, used to check whether a driver reports storage capacity.
     pub provisioners: HashMap<String, Arc<CSIDriver>>,
-    /// How much room there is, for a class and some nodes.
+    /// CSIStorageCapacity objects by namespace and name.
     pub capacities: HashMap<ObjectKey, Arc<CSIStorageCapacity>>,
-    /// Decisions that the API does not show yet. The next pod with the same claim must follow them, and no other claim may have the
-    /// same volume.
+    /// Assumed decisions that are not yet visible in the API. Other pods with the same claim must follow
+    /// them, and other claims cannot take the same volume.
     decided: HashMap<ObjectKey, Decision>,
 }
 
 impl Storage {
-    /// What was decided about a claim.
+    /// Returns the assumed decision for a claim, if any.
     pub fn decision(&self, claim: &ObjectKey) -> Option<&Decision> {
         self.decided.get(claim)
     }
 
-    /// Whether a volume was promised to a claim.
+    /// Whether an assumed decision has reserved the volume.
     pub fn is_promised(&self, volume: &str) -> bool {
         self.decided.values().any(|decision| matches!(decision, Decision::Volume(name) if name == volume))
     }
 
-    /// Remembers decisions until the API shows them.
+    /// Assumes decisions until they are visible in the API.
     pub(crate) fn decide(&mut self, decisions: &[(ObjectKey, Decision)]) {
         self.decided.extend(decisions.iter().cloned());
     }
 
-    /// Forgets them: the API shows them, or they came to nothing.
+    /// Drops assumed decisions once they are visible in the API or have failed.
     pub(crate) fn settle(&mut self, decisions: &[(ObjectKey, Decision)]) {
         for (claim, _) in decisions {
             self.decided.remove(claim);

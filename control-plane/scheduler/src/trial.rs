@@ -1,4 +1,4 @@
-//! A node as it would be if some pods came and others went. All is as before when the trial is dropped.
+//! Simulates adding and removing pods on a node. Dropping the trial reverts all changes.
 
 use std::sync::Arc;
 
@@ -9,19 +9,19 @@ use crate::{
     registry::Active,
 };
 
-/// One pod on one node, with other pods moved.
+/// Evaluates an incoming pod against a temporarily modified node.
 pub(crate) struct Trial<'a> {
     pub(crate) incoming: &'a Pod,
     slot: Slot,
     cluster: &'a mut Cluster,
     global: &'a mut [Active],
     before: Node,
-    /// Who came (1) and who went (-1).
+    /// The pods added (1) or removed (-1).
     moved: Vec<(Arc<Pod>, i64)>,
 }
 
 impl<'a> Trial<'a> {
-    /// `global` is what was prepared for the incoming pod.
+    /// Starts a trial. `global` is the plugin state prepared for the incoming pod.
     pub(crate) fn new(
         incoming: &'a Pod,
         slot: Slot,
@@ -63,7 +63,7 @@ impl<'a> Trial<'a> {
         self.global.iter_mut().for_each(|plugin| plugin.shift(&moved));
     }
 
-    /// What the prepared plugins have against the node.
+    /// Runs the prepared filters and returns the first rejection.
     pub(crate) fn refusal(&self) -> Option<Reason> {
         self.global.iter().find_map(|plugin| plugin.filter(self.node(), self.cluster))
     }

@@ -13,19 +13,23 @@ use super::{Builder, Storage};
 use crate::{Error, Options, Replicas};
 
 impl Builder {
-    /// Forms a cluster with identically configured replicas, which may start in any order. A replica that has lost its data rejoins.
+    /// Forms a cluster with identically configured replicas, which may start in any order. A replica that has
+    /// lost its data rejoins.
     ///
-    /// Requires a data directory, and replaces [`create_cluster`](Self::create_cluster) and [`join`](Self::join). The server finds itself
-    /// among the peers by its [`name`](Self::name), which defaults to the host name.
+    /// Requires a data directory, and replaces [`create_cluster`](Self::create_cluster) and
+    /// [`join`](Self::join). The server finds itself among the peers by its [`name`](Self::name), which
+    /// defaults to the host name.
     pub fn replicas(self, replicas: Replicas) -> Self {
         Self { replicas: Some(replicas), ..self }
     }
 
-    /// Restores a backup into the empty data directory. The next start makes this server the only member of the restored cluster.
+    /// Restores a backup into the empty data directory. The next start makes this server the only member of
+    /// the restored cluster.
     ///
-    /// `source` is an archive, or a directory or `s3://` prefix whose newest archive is used. Fails if an old server is still running.
-    /// `force` continues if that cannot be determined, or if a named archive has objects that cannot be decrypted.
-    /// Dropping the future does not cancel the restore.
+    /// `source` is an archive, or a directory or `s3://` prefix whose newest archive is used. Fails if a
+    /// server of the old cluster is still running. With `force`, the restore proceeds even if that check is
+    /// inconclusive, or if an explicitly named archive contains objects that cannot be decrypted. Dropping
+    /// the future does not cancel the restore.
     #[boxed]
     pub async fn restore(&self, source: &str, key: &backup::Key, force: bool) -> Result<(), Error> {
         let options = self.settled_options()?;

@@ -1,4 +1,4 @@
-//! Gives the plugins of a cluster set what they need of this server.
+//! Hosts the cluster set plugins on this server.
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -15,7 +15,8 @@ use crate::{
     plugins::{self, Hosting},
 };
 
-/// The future that runs them whenever the cluster is a member, until `stop`. `port` is that of the API.
+/// Returns a future that runs the plugins while the cluster is in a set, until `stop` is canceled. `port` is
+/// the API port.
 pub(crate) fn host(
     options: &Options,
     port: u16,
@@ -72,7 +73,7 @@ impl multicluster::Server for Server {
     }
 }
 
-/// Shows the plugins that run now at `/metrics` and `/healthz/plugins`.
+/// Reports the currently running plugins at `/metrics` and `/healthz/plugins`.
 #[derive(Default)]
 struct Health(Mutex<Monitor>);
 
@@ -80,7 +81,8 @@ impl apiserver::Report for Health {
     fn metrics(&self, text: &mut String) {
         let mut all = String::new();
         self.0.lock().write_metrics(&mut all);
-        // The server's other plugins have written the families `kontiki_plugin_*`, and a page may have each only once.
+        // The server's other plugins already export the `kontiki_plugin_*` families, and a family may appear
+        // only once.
         text.extend(all.split_inclusive('\n').filter(|line| !line.contains("kontiki_plugin_")));
     }
 

@@ -38,7 +38,8 @@ pub struct Crd {
 }
 
 impl Crd {
-    /// Takes anything that serializes to a CustomResourceDefinition. Errors are reported when the server starts.
+    /// Takes anything that serializes to a CustomResourceDefinition. Errors are reported when the server
+    /// starts.
     pub fn new(definition: impl Serialize) -> Self {
         let manifest = serde_json::to_value(definition).map_err(Arc::new);
         Self { manifest, converter: Converter::default(), removed: BTreeSet::new() }
@@ -46,9 +47,10 @@ impl Crd {
 
     /// Converts objects with a function instead of a webhook.
     ///
-    /// The function receives the object, its version and the desired version, such as `v1` and `v2`. It must handle every pair of
-    /// versions in this definition, lose no data in a round trip, and not block. The server sets `apiVersion`. In `metadata`, only labels
-    /// and annotations can be changed. An error fails the request.
+    /// The function receives the object, its version and the desired version, such as `v1` and `v2`. It must
+    /// handle every pair of versions in this definition, lose no data in a round trip, and not block. The
+    /// server sets `apiVersion`. In `metadata`, only labels and annotations can be changed. An error fails
+    /// the request.
     pub fn conversion(
         mut self,
         convert: impl Fn(&mut Value, &str, &str) -> Result<(), Box<dyn std::error::Error + Send + Sync>>
@@ -60,9 +62,11 @@ impl Crd {
         self
     }
 
-    /// Removes a field of an earlier release from a version's schema, once all members ask for it. Later writes erase its values.
+    /// Removes a field declared by an earlier release from a version's schema, once all members request the
+    /// removal. Later writes prune the field's values.
     ///
-    /// The path is like `spec.tier`; `*` stands for the items of a list or the values of a map, as in `spec.ports.*.name`.
+    /// `path` is dot-separated, as in `spec.tier`. `*` matches list items or map values, as in
+    /// `spec.ports.*.name`.
     pub fn remove_field(mut self, version: impl Into<String>, path: impl Into<String>) -> Self {
         self.removed.insert((version.into(), path.into()));
         self
@@ -81,7 +85,7 @@ impl Crd {
             return Err(invalid("metadata.annotations must be a map"));
         }
         if let Some(fields) = manifest.as_object_mut() {
-            // Generators write an empty one.
+            // CRD generators emit an empty status.
             fields.remove("status");
         }
         if converter.function.is_some() {
@@ -109,7 +113,7 @@ impl<T: Serialize> From<T> for Crd {
     }
 }
 
-/// A [`Crd`] that has passed the checks that need no server.
+/// A [`Crd`] that has passed offline validation.
 pub(crate) struct Definition {
     pub(crate) name: String,
     pub(crate) converter: Converter,

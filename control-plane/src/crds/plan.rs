@@ -1,8 +1,9 @@
 //! Decides how a starting member changes a stored definition. No I/O.
 //!
-//! Each member records a digest of its own definition in the stored one. While the digests differ, members only add to it. Once they
-//! agree, that definition takes effect, but retains the versions and fields of other releases. The digests are part of the object, so one
-//! compare-and-swap covers both the decision and its evidence.
+//! Each member records a digest of its own definition in the stored CRD. While the digests differ, members
+//! make only additive changes. Once the digests agree, the common definition takes effect, but versions and
+//! fields from other releases are retained. The digests are stored in the CRD itself, so one compare-and-swap
+//! covers both the change and the digests it is based on.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +19,8 @@ const MEMBERS: &str = "kontiki.io/member-definitions";
 /// The members that must agree.
 pub(super) struct Membership {
     pub(super) own: String,
-    /// Includes learners and members that are down. `None` with an external etcd, where every server with a digest counts.
+    /// All members, including learners and members that are down. `None` with an external etcd, in which case
+    /// every server that has recorded a digest must agree.
     pub(super) all: Option<BTreeSet<String>>,
 }
 
@@ -40,7 +42,8 @@ pub(super) fn create(own: &Definition, member: &str) -> Value {
     crd
 }
 
-/// The object that replaces `stored`, with the same resource version. The API must have validated both definitions.
+/// Returns the CRD that should replace `stored`, with the same resource version. The API server must already
+/// have validated both `own` and `stored`.
 pub(super) fn update(own: &Definition, stored: &Value, members: &Membership) -> Result<Value, Refusal> {
     let recorded = api::meta::annotation(stored, MEMBERS).unwrap_or("{}");
     let mut digests: BTreeMap<String, String> =
@@ -72,7 +75,7 @@ pub(super) fn update(own: &Definition, stored: &Value, members: &Membership) -> 
     }
 }
 
-/// Whether the cluster has moved from this release's storage version to one that it does not know.
+/// Whether the cluster has migrated from this release's storage version to a version unknown to this release.
 fn predates_storage_version(own: &Definition, stored: &Value) -> bool {
     !own.converter.versions.contains(storage_version(stored))
         && stored_versions(stored).any(|version| version == storage_version(&own.manifest))
@@ -130,7 +133,7 @@ fn stored_versions(crd: &Value) -> impl Iterator<Item = &str> {
     crd["status"]["storedVersions"].as_array().into_iter().flatten().filter_map(Value::as_str)
 }
 
-/// FNV-1a of sorted JSON, which is the same in every build.
+/// Returns the FNV-1a hash of the definition's key-sorted JSON. The result is stable across builds.
 fn digest(own: &Definition) -> String {
     let mut content = json!([own.manifest["spec"], own.removed, own.converter.function.is_some()]);
     content.sort_all_objects();

@@ -11,7 +11,7 @@ pub(super) struct Call {
     pub(super) name: String,
 }
 
-/// The fields with which all gRPC requests for objects begin.
+/// The leading fields common to all gRPC object requests.
 #[derive(Clone, PartialEq, prost::Message)]
 struct Head {
     #[prost(message, optional, tag = "1")]
@@ -28,7 +28,8 @@ impl Call {
         }
     }
 
-    /// Leader election, Events and access reviews would otherwise attract most faults.
+    /// Whether the request is for leader election, Events or access reviews. Unless singled out, these
+    /// requests would receive most injected faults.
     pub(super) fn is_housekeeping(&self) -> bool {
         matches!(self.resource.as_str(), "leases" | "events")
             || ["accessreviews", "rulesreviews"].iter().any(|suffix| self.resource.ends_with(suffix))
@@ -74,7 +75,7 @@ pub(super) fn grpc_method(request: &Parts) -> Option<&str> {
     request.uri.path().strip_prefix(GRPC_PREFIX)
 }
 
-/// The resource for which a frame of a gRPC watch stream starts a watch.
+/// Returns the watched resource if this gRPC frame starts a watch.
 pub(super) fn watched_resource(frame: &[u8]) -> Option<String> {
     match decode::<wire::WatchRequest>(frame)?.action? {
         wire::watch_request::Action::Start(start) => Some(start.resource?.resource),
@@ -92,7 +93,7 @@ fn first_of_batch(body: &[u8]) -> Option<Head> {
     Some(Head { resource, name })
 }
 
-/// Decodes the first message, which follows a compression flag and its length.
+/// Decodes the first gRPC message in a frame, after the compression flag and length prefix.
 fn decode<M: prost::Message + Default>(frame: &[u8]) -> Option<M> {
     let (length, rest) = frame.get(1..)?.split_first_chunk::<4>()?;
     M::decode(rest.get(..u32::from_be_bytes(*length) as usize)?).ok()

@@ -13,7 +13,7 @@ use super::limits::{DELAYS_MS, FAULT_MS, FAULTS_PER_RUN};
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct Faults {
-    /// Each kind appears as often as its weight.
+    /// The selected fault kinds, each repeated according to its weight.
     kinds: Vec<Kind>,
     per_run: usize,
 }
@@ -29,7 +29,7 @@ enum Kind {
     StaleCache,
 }
 
-/// What the clients did in a run without faults.
+/// The client activity recorded in a fault-free run.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Profile {
     pub(super) writes: Vec<Write>,
@@ -37,7 +37,8 @@ pub(super) struct Profile {
     pub(super) watched: BTreeSet<String>,
 }
 
-/// Identifies a write, such as the second `create jobs` of the controllers. Unlike a time, this survives the removal of other faults.
+/// Identifies a write, such as the controllers' second `create jobs` request. Unlike a timestamp, this
+/// identifier stays valid when other faults are removed.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Write {
     pub(super) by_controller: bool,
@@ -78,17 +79,17 @@ pub(super) enum Target {
 }
 
 impl Faults {
-    /// All kinds.
+    /// Selects all kinds of faults.
     pub fn all() -> Self {
         Self::none().leader_kills().restarts().crashes().pauses().partitions().lost_responses().stale_caches()
     }
 
-    /// No kinds yet.
+    /// Selects no faults.
     pub fn none() -> Self {
         Self { kinds: Vec::new(), per_run: FAULTS_PER_RUN }
     }
 
-    /// Kills the server that leads the store, and restarts it later.
+    /// Kills the store leader and restarts it later.
     pub fn leader_kills(self) -> Self {
         self.with(Kind::LeaderKill, 1)
     }
@@ -98,7 +99,8 @@ impl Faults {
         self.with(Kind::Restart, 1)
     }
 
-    /// Kills a controller between the execution of a write and its response, and restarts it later.
+    /// Kills a controller after its write is executed but before it receives the response, and restarts it
+    /// later.
     pub fn crashes(self) -> Self {
         self.with(Kind::Crash, 3)
     }

@@ -30,7 +30,8 @@
 //!  controllers ─► proxy ──┴─► simulated network ──► servers ──► each revision of the store ──► State ──► checks
 //! ```
 //!
-//! A seed attaches its faults to writes that were seen in the run without faults, so they strike while the controller is working.
+//! Each seed's faults are triggered by writes observed in the fault-free run, so they occur while the
+//! controller is active.
 
 mod builder;
 mod call;

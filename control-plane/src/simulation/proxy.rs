@@ -1,4 +1,5 @@
-//! An HTTP/2 proxy in each client process. It fails over between servers like a load balancer, and injects the faults of requests.
+//! An HTTP/2 proxy in each client process. It fails over between servers like a load balancer and injects
+//! request-level faults.
 
 use std::{
     collections::BTreeSet,
@@ -35,9 +36,9 @@ use super::{
     report::Topic,
 };
 
-/// An error resets the client's stream.
+/// The result of a proxied request. An error resets the client's stream.
 type Reply = Result<Response<Body>, Status>;
-/// The resources of one watch stream.
+/// The resources watched on one stream.
 type Watched = Arc<Mutex<BTreeSet<String>>>;
 
 struct Proxy {
@@ -49,7 +50,7 @@ struct Proxy {
     current: AtomicUsize,
 }
 
-/// Connects the current host to the cluster, as `identity` or else as an administrator.
+/// Connects the current host to the cluster as `identity`, or as an administrator if `identity` is `None`.
 pub(super) fn connect(
     injector: Shared,
     servers: usize,
@@ -137,7 +138,8 @@ impl Proxy {
         }
     }
 
-    /// The workload need not retry, because it only talks to a healthy cluster. The run's deadline bounds the wait.
+    /// Waits for a healthy server and connects to it, so that the workload does not need to retry. The run's
+    /// deadline bounds the wait.
     async fn healthy_server(&self) -> (Channel, Arc<()>) {
         loop {
             let server = self.injector.lock().workload_server;
@@ -153,7 +155,7 @@ impl Proxy {
         let mut injector = self.injector.lock();
         if let Some(identity) = &self.identity {
             let key = format!("{} {} {}", identity.name(), call.operation(), call.name);
-            // Admission also answers 403, but in other words than the authorizer.
+            // Admission also returns 403, so match the authorizer's wording.
             if status.code() == Code::PermissionDenied && status.message().contains("\" cannot ") {
                 injector.denied.insert(key, status.message().to_owned());
             } else {

@@ -10,11 +10,12 @@ use super::{engine::Failure, limits::CONTEXT_EVENTS};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Report {
-    /// The name of the failed check, or of a built-in one such as `setup`, `workload`, `permissions` or `determinism`.
+    /// The name of the failed check, or of a built-in one such as `setup`, `workload`, `permissions` or
+    /// `determinism`.
     pub check: String,
     /// The check's error message.
     pub detail: String,
-    /// The seed, unless the failure occurred before the first one.
+    /// The failing seed, or `None` if the failure occurred before any seed ran.
     pub seed: Option<u64>,
     /// The shell command that runs this seed again.
     pub replay: Option<String>,
@@ -36,7 +37,7 @@ pub(super) struct Event {
 pub(super) enum Topic {
     Fault,
     Progress,
-    /// An object of this kind. It is shown only if a check reads the kind.
+    /// An event about an object of the given kind. Shown only if a check reads that kind.
     Object(String),
 }
 

@@ -44,7 +44,8 @@ impl Search<'_> {
         self.confirm(seed, &outcome)
     }
 
-    /// Repeats a run. Reports a difference between the two, or else the run's own failure.
+    /// Repeats a run. Reports any difference between the two runs; otherwise reports the run's failure, if
+    /// any.
     fn confirm(&mut self, seed: u64, first: &Outcome) -> Result<(), Report> {
         let logs = first.failure.is_some() && worker::is_verbose() && std::env::var_os("RUST_LOG").is_some();
         let second = self.run(seed, &first.triggered, logs)?;
@@ -69,7 +70,8 @@ impl Search<'_> {
     fn run(&mut self, seed: u64, plan: &[Injection], logs: bool) -> Result<Outcome, Failure> {
         let outcome: Outcome = self.checkpoint.fork(|| {
             if logs {
-                // The filter creates hash maps. On this thread, that would change the keys of all later ones, and so the run.
+                // The log filter creates hash maps. Doing so on this thread would change the hash seeds of
+                // all later maps, and thus alter the run.
                 _ = std::thread::spawn(engine::log::start).join();
             }
             self.runner.run(seed, plan)
@@ -81,7 +83,7 @@ impl Search<'_> {
     }
 }
 
-/// Removes faults for as long as the same check fails.
+/// Minimizes a failing run by removing faults as long as the same check still fails.
 fn shrink(
     mut best: Outcome,
     mut run: impl FnMut(&[Injection]) -> Result<Outcome, Failure>,
@@ -92,7 +94,7 @@ fn shrink(
     };
     let mut candidates = without_one(&best.triggered);
     if best.triggered.len() > 2 {
-        // Tried first, because most bugs need only one fault, and usually a late one.
+        // Single-fault plans are tried first, because most bugs need only one fault, usually a late one.
         candidates.extend(best.triggered.iter().map(|fault| vec![fault.clone()]));
     }
     while let Some(plan) = candidates.pop() {

@@ -19,7 +19,7 @@ const OBJECT_TAG: &[u8] = b"KTJ1";
 /// A consistent snapshot of all objects, which is never stale.
 #[derive(Default)]
 pub struct State {
-    /// By the key in the store.
+    /// Objects by store key.
     objects: BTreeMap<Bytes, Stored>,
     kinds_read: RefCell<BTreeSet<String>>,
 }
@@ -39,7 +39,8 @@ impl State {
         self.select(|_| true)
     }
 
-    /// Returns one object. The namespace of a cluster-scoped object is empty. Panics like [`list`](Self::list).
+    /// Returns one object. The namespace of a cluster-scoped object is empty. Panics like
+    /// [`list`](Self::list).
     pub fn get<K: Object>(&self, namespace: &str, name: &str) -> Option<K> {
         self.select(|object| meta::namespace(object) == namespace && meta::name(object) == name).pop()
     }
@@ -67,7 +68,8 @@ impl State {
         self.kinds_read.borrow().contains(kind)
     }
 
-    /// Applies a change of the store. If it creates or deletes an object, returns the kind and a description.
+    /// Applies a store change. If the change creates or deletes an object, returns the object's kind and a
+    /// description.
     pub(super) fn apply(&mut self, change: &KeyValue) -> Result<Option<(String, String)>, Failure> {
         let before = self.objects.remove(&change.key);
         // Deletions have no value, and the store also holds internal records.

@@ -1,6 +1,8 @@
-//! Runs a simulation in a child process, because seeding and forking are unsafe while other tests run on other threads.
+//! Runs a simulation in a child process, because seeding and forking are unsafe while other tests run on
+//! other threads.
 //!
-//! The child executes only the calling test. A file gives it the results of that test's earlier simulations, and receives its own.
+//! The child runs only the calling test. It reads the results of that test's earlier simulations from a file
+//! and writes its own result back.
 
 use std::{
     cell::RefCell,
@@ -36,7 +38,7 @@ pub(super) fn run(simulate: impl FnOnce() -> Verdict) -> Verdict {
     verdict.map_err(|report| Report { replay: report.seed.map(replay_command), ..report })
 }
 
-/// Whether the user selected seeds by hand, and so wants to see progress and output.
+/// Returns whether the user selected seeds explicitly, which enables progress and output.
 pub(super) fn is_verbose() -> bool {
     env::var_os(SEED).is_some()
 }

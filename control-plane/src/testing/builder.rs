@@ -1,4 +1,4 @@
-//! What a test cluster consists of, and its start.
+//! Configures and starts a test cluster.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{ControlPlane, limits::CLUSTER_SERVERS_MAX};
 
-/// Describes a [`Cluster`].
+/// Configures a [`Cluster`].
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), kontiki::testing::Error> {
@@ -43,7 +43,7 @@ impl Default for Builder {
 }
 
 impl Builder {
-    /// What each server runs: its plugins, admission plugins, CRDs and options. Its state is always kept in memory.
+    /// Sets the plugins, admission plugins, CRDs and options of each server. State is always kept in memory.
     pub fn control_plane(self, control_plane: crate::Builder) -> Self {
         Self { control_plane, ..self }
     }
@@ -58,8 +58,8 @@ impl Builder {
         Self { nodes, ..self }
     }
 
-    /// Installs the CustomResourceDefinitions in the YAML and JSON files of a directory, or in one file. Other kinds and
-    /// subdirectories are ignored. It may be called several times.
+    /// Installs CustomResourceDefinitions from a YAML or JSON file, or from a directory of such files. Other
+    /// kinds and subdirectories are ignored. Can be called multiple times.
     pub fn crd_directory(mut self, path: impl Into<PathBuf>) -> Self {
         self.crd_paths.push(path.into());
         self
@@ -70,7 +70,8 @@ impl Builder {
         Self { webhooks: Some(webhooks), ..self }
     }
 
-    /// Starts the cluster. Returns when the API serves, the CRDs are established and the nodes are ready.
+    /// Starts the cluster, and waits until the API is serving, the CRDs are established and the nodes are
+    /// ready.
     #[boxed]
     pub async fn start(self) -> Result<Cluster, Error> {
         if self.servers > CLUSTER_SERVERS_MAX {
@@ -89,7 +90,7 @@ impl Builder {
             }
         }
         let mut cluster = spawn_servers(control_plane, self.servers).await?;
-        // A server that fails may be the one that the others wait for.
+        // Also watch for failures, because the other servers may be waiting for the failed one.
         let settled = tokio::select! {
             settled = cluster.settle() => settled,
             () = cluster.failed() => Err(Error::NoMajority),
@@ -98,7 +99,7 @@ impl Builder {
             return Err(cluster.take_failure().await.unwrap_or(error));
         }
         cluster._nodes = Some(Nodes::start(&cluster.servers, self.nodes, nodes::connect).await?);
-        // Last, because nobody may be answering them yet.
+        // Install the webhooks last, because their server may not be running yet.
         if let Some(webhooks) = &self.webhooks {
             webhooks.install(&cluster.servers[0]).await?;
         }

@@ -1,6 +1,7 @@
 //! Fault injection: kills, restarts, pauses and network partitions.
 //!
-//! Each method returns when the remaining majority serves again, or immediately if no majority remains.
+//! Each method returns once the remaining majority of servers is serving again, or immediately if no majority
+//! remains.
 
 use async_recursion::async_recursion as boxed;
 use futures::future::BoxFuture;
@@ -11,7 +12,7 @@ use super::{Cluster, Error, limits, network, process::Process, slot::Slot, wait_
 use crate::ControlPlane;
 
 impl Cluster {
-    /// The server that leads the store. Waits if an election is under way, and fails if faults have left no majority.
+    /// Returns the store leader, waiting for any election in progress. Fails if faults have left no majority.
     pub fn leader(&self) -> BoxFuture<'_, Result<&ControlPlane, Error>> {
         Box::pin(async move {
             let majority = self.majority();
@@ -40,8 +41,8 @@ impl Cluster {
         Ok(name)
     }
 
-    /// Terminates a server as a crash would: it hands nothing over, and its connections break. Returns when the others serve again.
-    /// Fails if less than a majority would be left running.
+    /// Crashes a server: leadership is not transferred, and its connections break. Returns when the other
+    /// servers are serving again. Fails if less than a majority would be left running.
     #[boxed]
     pub async fn kill(&mut self, name: &str) -> Result<(), Error> {
         self.process(name)?;
@@ -52,10 +53,10 @@ impl Cluster {
         self.settle().await
     }
 
-    /// Starts a server again with its stored state and its address, after killing it if it is running. Returns when it serves,
-    /// unless other faults prevent that.
+    /// Restarts a server with the same stored state and address, killing it first if it is running. Waits
+    /// until the server is serving, unless other faults prevent that.
     ///
-    /// The same plugin values run again, so state in their fields survives.
+    /// The plugin instances are reused, so state in their fields survives the restart.
     #[boxed]
     pub async fn restart(&mut self, name: &str) -> Result<(), Error> {
         let index = self.terminate(name)?;
@@ -65,16 +66,17 @@ impl Cluster {
         self.settle().await
     }
 
-    /// Freezes a server and its plugins until [`heal`](Self::heal), as SIGSTOP would. Its connections stay open but get no response.
-    /// Returns when the others serve again, if they are a majority.
+    /// Freezes a server and its plugins until [`heal`](Self::heal), like SIGSTOP. Connections stay open but
+    /// receive no responses. If the other servers form a majority, waits until they are serving again.
     #[boxed]
     pub async fn pause(&mut self, name: &str) -> Result<(), Error> {
         self.process(name)?.pause().await?;
         self.settle().await
     }
 
-    /// Drops all store traffic between these servers and the others until [`heal`](Self::heal), replacing any earlier partition.
-    /// Clients keep their connections to both sides. Returns when the majority serves again, if there is one.
+    /// Drops all store traffic between these servers and the others until [`heal`](Self::heal), replacing any
+    /// earlier partition. Clients keep their connections to both sides. Returns when the majority serves
+    /// again, if there is one.
     ///
     /// ```no_run
     /// # async fn example(mut cluster: kontiki::testing::Cluster) -> Result<(), kontiki::testing::Error> {
@@ -95,7 +97,8 @@ impl Cluster {
         })
     }
 
-    /// Removes the partition and resumes paused servers. Returns when they have caught up. Killed servers stay down.
+    /// Removes the partition and resumes paused servers. Returns when they have caught up. Killed servers
+    /// stay down.
     #[boxed]
     pub async fn heal(&mut self) -> Result<(), Error> {
         self.partition.send_replace(network::Partition::new());
@@ -103,7 +106,8 @@ impl Cluster {
         self.settle().await
     }
 
-    /// Waits until each server of the majority serves consistent reads, and then sends new connections to those servers.
+    /// Waits until every server in the majority serves consistent reads, then routes new connections to those
+    /// servers.
     pub(super) async fn settle(&self) -> Result<(), Error> {
         let mut backends = Vec::new();
         for server in self.majority() {
@@ -159,7 +163,8 @@ impl Cluster {
     }
 }
 
-/// A deposed leader claims to lead until it hears from its successor, so two claims mean that the answer is not known yet.
+/// Returns the index of the only server that claims leadership. A deposed leader keeps claiming it until it
+/// hears from its successor, so two claims are inconclusive.
 fn sole_leader(servers: &[&ControlPlane]) -> Option<usize> {
     let leads = |index: &usize| servers[*index].store().is_some_and(|store| store.leadership_now().is_self);
     let mut leaders = (0..servers.len()).filter(leads);

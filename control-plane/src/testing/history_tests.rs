@@ -46,7 +46,7 @@ impl Fixture {
         self.send("PATCH", &format!("{path}?fieldManager=helm"), object).await.unwrap()
     }
 
-    /// Waits until a field has a value. All fields of a missing object are null.
+    /// Waits until a field has the expected value. All fields of a missing object are treated as null.
     async fn wait(&self, path: &str, pointer: &'static str, expected: Value) {
         let expected = &expected;
         let check = move || async move {
@@ -56,7 +56,7 @@ impl Fixture {
         wait_for(pointer, check).await.unwrap();
     }
 
-    /// Runs a restore and checks that it does what its dry run said.
+    /// Runs a restore and checks that the result matches its dry run.
     async fn restore(&self, request: &str) -> Report {
         let path = format!("/kontiki/v1/{request}&namespace=default");
         let planned = self.call("POST", &format!("{path}&dryRun=true")).await;
@@ -118,7 +118,7 @@ async fn a_rollback_that_scales_down_keeps_the_claims() {
 
 #[tokio::test]
 async fn a_job_that_finished_after_the_moment_is_not_rerun() {
-    // Without a list of changes the outcome is unknown, and both commands say so.
+    // Without retained history the outcome is unknown, and both commands report that.
     for retention in [&[][..], &["jobs.batch=0"]] {
         let (fixture, path) = (Fixture::start(retention).await, "/apis/batch/v1/namespaces/default/jobs/a");
         let pod = json!({"restartPolicy": "Never", "containers": [{"name": "c", "image": "pay"}]});

@@ -1,4 +1,4 @@
-//! A lone server renews its Leases only while that can matter.
+//! Tests that a single server skips Lease renewals while they are unnecessary.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::{Client, ControlPlane};
 
 const NAMESPACE: &str = "kube-system";
 
-/// Lists, because a `get` would count as a rival.
+/// Reads a Lease through a list, because a `get` would count as a competing candidate.
 async fn observe(client: &Client, name: &str) -> Option<LeaseSpec> {
     let leases = client.list::<Lease>(NAMESPACE, "").await.ok()?;
     leases.into_iter().find(|lease| lease.metadata.name.as_deref() == Some(name))?.spec

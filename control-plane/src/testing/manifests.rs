@@ -10,7 +10,8 @@ use serde_json::Value;
 
 use super::Error;
 
-/// The objects whose kind ends with `kind`, in a file or in the files of a directory. To find none is an error: the path is wrong.
+/// Reads the objects whose kind ends with `kind` from a file or directory. Fails if there are none, because
+/// that indicates a wrong path.
 pub(super) fn read(path: &Path, kind: &'static str) -> Result<Vec<Value>, Error> {
     let mut objects = Vec::new();
     for file in files(path).map_err(|source| Error::File { path: path.to_owned(), source: source.into() })? {

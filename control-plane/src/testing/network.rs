@@ -1,6 +1,8 @@
-//! The TCP proxies of a test cluster: a load balancer for clients, and links between store members that can be cut.
+//! The TCP proxies of a test cluster: a load balancer for clients, and links between store members that can
+//! be cut.
 //!
-//! Each member connects to its peers from a loopback address of its own, so a proxy knows both ends of a connection.
+//! Each member connects to its peers from a distinct loopback address, so a proxy can identify both ends of a
+//! connection.
 
 use std::{
     collections::BTreeSet,
@@ -35,7 +37,8 @@ pub(super) fn source(index: usize) -> IpAddr {
     Ipv4Addr::new(127, 0, 0, index as u8 + 1).into()
 }
 
-/// A reserved port. A server can listen on it, and the kernel assigns it to no other socket while that server is down.
+/// A reserved port. A server can listen on it, and the kernel assigns it to no other socket while that server
+/// is down.
 pub(super) struct Port {
     pub(super) address: SocketAddr,
     _reservation: TcpSocket,
@@ -66,7 +69,8 @@ pub(super) async fn balance(listener: TcpListener, backends: watch::Receiver<Vec
     }
 }
 
-/// Forwards peer connections to the server with this index. Traffic that crosses the partition is silently discarded.
+/// Forwards peer connections to the server with this index. Traffic that crosses the partition is silently
+/// discarded.
 pub(super) async fn link(
     listener: TcpListener,
     index: usize,

@@ -21,7 +21,7 @@ const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 0);
 /// Connects the node with the given name to the servers.
 type Connect = fn(&[ControlPlane], &str) -> Result<Arc<dyn Objects>, Error>;
 
-/// The agents of the nodes. They end when this is dropped.
+/// The node agents. Dropping this stops them.
 pub(super) struct Nodes {
     _agents: JoinSet<()>,
     _stop: DropGuard,
@@ -60,7 +60,7 @@ impl Nodes {
     }
 }
 
-/// A connection with the identity of the node, which fails over between the servers.
+/// Connects with the node's identity. The connection fails over between the servers.
 pub(super) fn connect(servers: &[ControlPlane], node: &str) -> Result<Arc<dyn Objects>, Error> {
     let pki = servers[0].pki();
     let tls = pki.client_tls(&api::identity::node_user(node), &["system:nodes"])?;
@@ -68,14 +68,15 @@ pub(super) fn connect(servers: &[ControlPlane], node: &str) -> Result<Arc<dyn Ob
     Ok(Arc::new(Remote::connect(&urls, &tls).map_err(|why| Error::Client(why.into()))?))
 }
 
-/// An in-memory connection to the first server, with the identity of the node.
+/// Opens an in-memory connection to the first server with the node's identity.
 pub(super) fn connect_in_memory(servers: &[ControlPlane], node: &str) -> Result<Arc<dyn Objects>, Error> {
     let (user, groups) = (api::identity::node_user(node), vec!["system:nodes".to_owned()]);
     let caller = registry::Caller { user, groups, ..Default::default() };
     Ok(Arc::new(Remote::from_channel(servers[0].api().local_channel(caller))))
 }
 
-/// A new node has the taint `not-ready` until the node lifecycle controller has seen that it is ready.
+/// Returns whether a node is ready and has no taints. A new node keeps the `not-ready` taint until the node
+/// lifecycle controller has observed that it is ready.
 fn takes_pods(node: &Node) -> bool {
     let conditions = node.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
     let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! The overview against the real API server and controllers.
+//! Tests the cluster overview against the real API server and controllers.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::{Cluster, wait_for};
 
-/// Each problem's object and a part of its cause, as an administrator sees them.
+/// The problems that an administrator should see, as pairs of object and a substring of the cause.
 const EXPECTED: &[(&str, &str)] = &[
     (
         "Pod default/wrong-probe",
@@ -35,13 +35,14 @@ async fn the_overview_explains_mistakes_to_callers_who_may_see_them() {
     fail_liveness_probe(&admin).await;
     expect(&admin, EXPECTED).await;
 
-    // This user may list pods, Ingresses and, ineffectively, IngressClasses: nothing that an Ingress refers to, and no Events.
+    // This user can list pods and Ingresses; the IngressClass grant has no effect. The user cannot list
+    // Events or any object that an Ingress references.
     let tenant = cluster.user("tenant", &[]).unwrap().client().unwrap();
     let problems = expect(&tenant, &[("Pod default/wrong-probe", "liveness probe")]).await;
     assert!(!problems[0].contains("refused"), "{problems:?}");
 }
 
-/// The mistakes, among healthy objects that resemble them.
+/// Returns misconfigured objects, mixed with similar healthy ones.
 fn objects() -> Vec<(&'static str, &'static str, Value)> {
     let deployment = |name: &'static str, replicas: u32| {
         let template = json!({"metadata": {"labels": {"app": name}}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
@@ -111,7 +112,7 @@ fn objects() -> Vec<(&'static str, &'static str, Value)> {
     ]
 }
 
-/// Writes what a node reports about a failing probe. Simulated nodes run no probes.
+/// Fakes a node's report of a failing liveness probe, because simulated nodes do not run probes.
 async fn fail_liveness_probe(client: &kube::Client) {
     const PODS: &str = "/api/v1/namespaces/default/pods";
     let container = json!({"name": "c", "image": "i", "livenessProbe": {"httpGet": {"port": 1}}});
@@ -150,7 +151,7 @@ async fn expect(client: &kube::Client, expected: &[(&str, &str)]) -> Vec<String>
     panic!("expected {expected:#?}, found {lines:#?}");
 }
 
-/// Retries until the CRD is served, or the default service account exists.
+/// Creates an object, retrying until its CRD is served or the default service account exists.
 async fn create(client: &kube::Client, collection: &str, name: &str, mut object: Value) -> Value {
     object["metadata"]["name"] = name.into();
     let object = &object;

@@ -1,4 +1,5 @@
-//! A runtime that stands in for the process of one server, so that all its tasks can be paused or killed together.
+//! A runtime that stands in for the process of one server, so that all its tasks can be paused or killed
+//! together.
 
 use std::{io, sync::Arc};
 
@@ -7,7 +8,8 @@ use tokio::runtime::{Builder, Handle, Runtime};
 
 use super::{Error, limits, wait_for};
 
-/// Dropping it blocks until its tasks are dropped, which closes their sockets and removes their temporary directories.
+/// A simulated server process. `Drop` blocks until all tasks are dropped, which closes their sockets and
+/// removes their temporary directories.
 pub(super) struct Process {
     runtime: Option<Runtime>,
     gate: Arc<Gate>,
@@ -48,7 +50,7 @@ impl Process {
         self.runtime.as_ref().expect("only `drop` takes the runtime").handle()
     }
 
-    /// Returns when no task is running.
+    /// Pauses the process and waits until no task is running.
     pub(super) async fn pause(&self) -> Result<(), Error> {
         self.gate.state.lock().is_paused = true;
         let is_idle = || self.gate.state.lock().parked_workers == limits::WORKER_THREADS;
@@ -69,7 +71,7 @@ impl Drop for Process {
     fn drop(&mut self) {
         self.resume();
         if let Some(runtime) = self.runtime.take() {
-            // Tokio refuses to wait for one runtime on a thread of another.
+            // Tokio does not allow blocking on a runtime's shutdown from within another runtime.
             _ = std::thread::spawn(move || runtime.shutdown_timeout(limits::KILL_MAX)).join();
         }
     }

@@ -12,10 +12,11 @@ use tower::ServiceBuilder;
 
 use super::Error;
 
-/// The default of kube-rs.
+/// Matches the kube-rs default.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Somebody with a client certificate for a [`Cluster`](super::Cluster); see [`Cluster::user`](super::Cluster::user).
+/// A user with a client certificate for a [`Cluster`](super::Cluster); see
+/// [`Cluster::user`](super::Cluster::user).
 #[derive(Clone)]
 pub struct User {
     url: String,

@@ -17,10 +17,12 @@ use serde_json::{Value, json};
 use super::{Error, manifests};
 use crate::ControlPlane;
 
-/// A webhook server that the test runs on a port of 127.0.0.1: its serving certificate, and the configurations that call it.
+/// A webhook server that the test runs on a port of 127.0.0.1: its serving certificate, and the
+/// configurations that call it.
 ///
-/// Manifests stay as they are deployed. Where a webhook configuration, or a CRD of
-/// [`Builder::crd_directory`](super::Builder::crd_directory), names a Service, the cluster calls the same path on this port.
+/// Production manifests work unmodified. If a webhook configuration, or a CRD from
+/// [`Builder::crd_directory`](super::Builder::crd_directory), refers to a Service, the cluster calls the same
+/// path on this port instead.
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -41,7 +43,7 @@ pub struct Webhooks {
 }
 
 impl Webhooks {
-    /// Makes a CA, and a serving certificate for `localhost` and 127.0.0.1.
+    /// Generates a CA and a serving certificate for `localhost` and 127.0.0.1.
     pub fn on_port(port: u16) -> Result<Self, Error> {
         let authority = Authority::create("webhook-ca").map_err(pki::Error::from)?;
         let serving =
@@ -50,7 +52,8 @@ impl Webhooks {
         Ok(Self { port, ca: authority.certificate().to_owned(), serving, paths: Vec::new() })
     }
 
-    /// Installs the mutating and validating webhook configurations in a directory or a file when the cluster starts.
+    /// Installs the mutating and validating webhook configurations in a directory or a file when the cluster
+    /// starts.
     #[must_use]
     pub fn directory(mut self, path: impl Into<PathBuf>) -> Self {
         self.paths.push(path.into());
@@ -62,7 +65,7 @@ impl Webhooks {
         &self.serving.certificate
     }
 
-    /// Its private key, as PEM.
+    /// The serving certificate's private key, as PEM.
     pub fn key(&self) -> &str {
         &self.serving.key
     }

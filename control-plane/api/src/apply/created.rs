@@ -1,6 +1,7 @@
 //! Writes the `fieldsV1` of a new object directly as text.
 //!
-//! The result equals the serialized difference from an empty object, without the [`Set`] that has one node per field.
+//! The result is the same as serializing the diff against an empty object, but avoids building a [`Set`] with
+//! one node per field.
 
 use serde_json::{Map, Value};
 
@@ -35,7 +36,8 @@ pub(super) fn fields(table: &Table, ty: TypeId, object: &Value) -> Option<String
     has_fields.then_some(writer.out)
 }
 
-/// `here` is as in [`Set`]. Methods that write a set return whether it contains any path.
+/// Serializes field sets. A `here` parameter specifies whether the current path is itself a member of the
+/// set, as in [`Set`]. Methods that write a set return whether the set is non-empty.
 struct Writer<'a> {
     table: &'a Table,
     out: String,
@@ -51,7 +53,8 @@ impl Writer<'_> {
         }
     }
 
-    /// `marks_maps`: a map is itself in the set, which holds outside of lists.
+    /// Writes the field set of `value`. If `marks_maps` is true, the path of each map is included in the set,
+    /// in addition to the map's entries. This applies only to maps outside of lists.
     fn value(&mut self, ty: Option<TypeId>, value: &Value, here: bool, marks_maps: bool) -> bool {
         let table = self.table;
         match (walk(table, ty), value) {
@@ -87,7 +90,7 @@ impl Writer<'_> {
 
     fn fields(&mut self, ty: Option<TypeId>, map: &Map<String, Value>, marks_maps: bool) {
         for (name, value) in sorted(map) {
-            // A scalar is a leaf whatever its type.
+            // A scalar value is a leaf regardless of its schema type.
             let is_scalar = !value.is_object() && !value.is_array();
             let (ty, declared) = if is_scalar { (None, false) } else { field_type(self.table, ty, name) };
             let here = !declared || is_empty_container(value);
@@ -104,7 +107,7 @@ impl Writer<'_> {
         let first_member = self.out.len();
         write_members(self);
         let has_members = self.out.len() > first_member;
-        // Removes the last comma, or the dot, which a leaf does not have.
+        // Remove the trailing comma. For a leaf, remove the `.` entry instead.
         self.out.truncate(if has_members { self.out.len() - 1 } else { start });
         self.out.push('}');
         here || has_members

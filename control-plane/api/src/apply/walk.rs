@@ -1,8 +1,9 @@
-//! Walks objects along the schema: which fields they name, how they differ, how one merges into another.
+//! Schema-directed traversal of objects: listing fields, comparing and merging.
 //!
-//! The schema decides what is one field: a scalar and an atomic list or map are leaves; an object, a granular map, a keyed list and a set are
-//! walked into. Where a custom resource has no schema (`x-kubernetes-preserve-unknown-fields`), the type is deduced from the value: objects are
-//! granular maps, and all else is a leaf. The untyped fields of built-in kinds (`RawExtension`) are leaves.
+//! The schema determines field granularity. Scalars, atomic lists and atomic maps are leaves. Objects,
+//! granular maps, keyed lists and sets are traversed. Where a custom resource has no schema
+//! (`x-kubernetes-preserve-unknown-fields`), the type is deduced from the value: objects are granular maps,
+//! and everything else is a leaf. Untyped fields of built-in kinds (`RawExtension`) are leaves.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,12 +12,12 @@ use serde_json::{Map, Value};
 use super::set::{Element, Set};
 use crate::schema::{ListKind, Shape, Table, TypeId};
 
-/// How a value is to be walked.
+/// How to traverse a value.
 pub(super) enum Walk<'a> {
     Leaf,
-    /// An object or a map; without a type where it is deduced.
+    /// An object or a map. The type is `None` if it is deduced from the value.
     Fields(Option<TypeId>),
-    /// A list whose items have an identity.
+    /// A list whose items are identified by key or by value.
     Items {
         item: TypeId,
         keys: Option<&'a [String]>,
@@ -34,7 +35,7 @@ pub(super) fn walk(table: &Table, ty: Option<TypeId>) -> Walk<'_> {
     }
 }
 
-/// The type of a field, and whether it is declared (else a key of a map).
+/// Returns a field's type, and whether it is a declared field rather than a map key.
 pub(super) fn field_type(table: &Table, ty: Option<TypeId>, name: &str) -> (Option<TypeId>, bool) {
     let Some(ty) = ty else { return (None, false) };
     match table.field(ty, name) {
@@ -46,7 +47,8 @@ pub(super) fn field_type(table: &Table, ty: Option<TypeId>, name: &str) -> (Opti
     }
 }
 
-/// The identity of a list item; `None` when a keyed item lacks all its keys, which validation will refuse.
+/// Returns the path element that identifies a list item, or `None` if a keyed item has none of its key
+/// fields. Validation rejects such items.
 pub(super) fn identity(
     table: &Table,
     item: TypeId,
@@ -54,7 +56,7 @@ pub(super) fn identity(
     value: &Value,
 ) -> Option<Element> {
     let Some(keys) = keys else { return Some(Element::Item(crate::json::canonical(value))) };
-    // Most lists are keyed by one string, which needs no intermediate object.
+    // Fast path: most lists have a single string key, which can be encoded without an intermediate object.
     if let [name] = keys
         && let Some(Value::String(text)) = value.get(name)
     {
@@ -84,7 +86,7 @@ pub(super) fn is_empty_container(value: &Value) -> bool {
     }
 }
 
-/// Every field that `value` names.
+/// Returns the fields that are set in `value`.
 pub fn fields(table: &Table, ty: TypeId, value: &Value) -> Set {
     named(table, Some(ty), value)
 }
@@ -119,11 +121,11 @@ pub(super) fn named(table: &Table, ty: Option<TypeId>, value: &Value) -> Set {
 /// How a new object differs from an old one.
 #[derive(Debug, Default)]
 pub struct Difference {
-    /// Fields only the new one has.
+    /// Fields present only in the new object.
     pub added: Set,
-    /// Fields that both have, with other values.
+    /// Fields whose value changed.
     pub modified: Set,
-    /// Fields only the old one has.
+    /// Fields present only in the old object.
     pub removed: Set,
 }
 
@@ -135,7 +137,7 @@ impl Difference {
         changed
     }
 
-    /// Whether there is none.
+    /// Whether no field was added, modified or removed.
     pub fn is_empty(&self) -> bool {
         self.added.is_empty() && self.modified.is_empty() && self.removed.is_empty()
     }
@@ -189,7 +191,7 @@ fn differ(
             }
             _ => {
                 into.modified.here = true;
-                // An object that replaces a scalar brings fields, and one that is replaced takes its fields along.
+                // When an object replaces a scalar or vice versa, its fields count as added or removed.
                 into.added.add(Set { here: false, ..named(table, ty, new) });
                 into.removed.add(Set { here: false, ..named(table, ty, old) });
             }
@@ -239,8 +241,9 @@ fn items(
     }
 }
 
-/// Every field of a subtree that only one side has. Maps and list items count themselves, declared objects do
-/// not: an object that is always there is not something a writer added.
+/// Returns the field set of an added or removed subtree. The set includes the paths of maps and list items,
+/// in addition to their contents. It omits the paths of non-empty structs, because a struct always exists and
+/// is not added by a client.
 pub(super) fn one_sided(table: &Table, ty: Option<TypeId>, value: &Value) -> Set {
     let mut set = named(table, ty, value);
     set.here |= match ty.map(|id| &table.get(id).shape) {
@@ -263,7 +266,7 @@ fn mark_maps(table: &Table, ty: Option<TypeId>, value: &Value, set: &mut Set) {
     }
 }
 
-/// Merges `applied` into `live`: what it names wins, the rest stays.
+/// Merges `applied` into `live`. Applied fields take precedence, and other fields are preserved.
 pub fn merge(table: &Table, ty: TypeId, live: &Value, applied: &Value) -> Value {
     merged(table, Some(ty), Some(live), applied)
 }
@@ -274,7 +277,8 @@ fn merged(table: &Table, ty: Option<TypeId>, live: Option<&Value>, applied: &Val
             let mut result = live.clone();
             for (name, value) in applied {
                 let ty = field_type(table, id, name).0;
-                // In a custom resource null is a value; those that its schema forbids are pruned later.
+                // In a custom resource, null is an ordinary value. Nulls that the schema forbids are pruned
+                // later.
                 if value.is_null() && !table.is_custom() {
                     result.remove(name);
                     continue;
@@ -291,8 +295,8 @@ fn merged(table: &Table, ty: Option<TypeId>, live: Option<&Value>, applied: &Val
     }
 }
 
-/// Applied items come in their own order; live items that are not applied stay before the applied item that
-/// they preceded.
+/// Merges two lists. Applied items keep their applied order. An item found only in `live` stays before the
+/// applied item that it preceded.
 fn merged_items(
     table: &Table,
     item: TypeId,
@@ -304,7 +308,7 @@ fn merged_items(
         list.iter().map(|v| identity(table, item, keys, v)).collect()
     };
     let (live_ids, applied_ids) = (ids(live), ids(applied));
-    // Of equal items the first counts.
+    // Among items with the same key, the first one wins.
     let places: BTreeMap<_, _> = live_ids.iter().enumerate().rev().map(|(at, id)| (id, at)).collect();
     let is_applied: BTreeSet<_> = applied_ids.iter().collect();
     let mut result = Vec::with_capacity(live.len() + applied.len());
@@ -329,7 +333,8 @@ fn merged_items(
     result
 }
 
-/// Removes the fields of `stale` from `value`, but for containers in which `kept` still has fields. An object of which nothing is kept goes as a whole, with the defaults in it that nobody owns.
+/// Removes the `stale` fields from `value`, except for containers that still have fields in `kept`. A struct
+/// with no fields in `kept` is removed entirely, including unowned defaults.
 pub fn remove(table: &Table, ty: TypeId, value: &mut Value, stale: &Set, kept: &Set) {
     removed(table, Some(ty), value, stale, Some(kept));
 }
@@ -341,7 +346,7 @@ fn removed(table: &Table, ty: Option<TypeId>, value: &mut Value, stale: &Set, ke
                 let Element::Field(name) = element else { continue };
                 let kept = kept.and_then(|kept| kept.below.get(element)).filter(|kept| !kept.is_empty());
                 let declared = field_type(table, id, name).1;
-                // What others have in an entry of a map goes with it, as with an item of a list.
+                // Like a list item, a map entry is removed even if other managers own fields in it.
                 if if declared { kept.is_none() } else { below.here } {
                     map.remove(name);
                 } else if let Some(child) = map.get_mut(name) {

@@ -1,6 +1,7 @@
 //! The protobuf encoding of a v2 document (`application/com.github.proto-openapi.spec.v2.v1.0+protobuf`).
 //!
-//! Field numbers are those of gnostic's `openapiv2/OpenAPIv2.proto`. Only what [`v2`](super::v2) writes is encoded:
+//! Field numbers follow gnostic's `openapiv2/OpenAPIv2.proto`. Only the fields that [`v2`](super::v2) emits
+//! are encoded:
 //!
 //! | message | fields |
 //! |---|---|
@@ -16,11 +17,11 @@ use serde_json::{Map, Value};
 
 use crate::protobuf::wire::Writer;
 
-/// Media type of the encoding. Clients up to 1.32 ask for it by its old name, with `v2@v1.0`; it is answered with
-/// this one.
+/// Media type of the protobuf encoding. Clients up to 1.32 request a legacy media type that contains
+/// `v2@v1.0`, but responses always use this value.
 pub const MEDIA_TYPE: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
 
-/// Encodes a document of [`v2::document`](super::v2::document).
+/// Encodes a document produced by [`v2::document`](super::v2::document) as protobuf.
 pub fn encode(document: &Value) -> Vec<u8> {
     let mut out = Writer::default();
     out.text(1, text(document, "swagger"));
@@ -89,7 +90,7 @@ fn response(out: &mut Writer, value: &Value) {
     }
 }
 
-/// `Parameter`: 1 body, 2 other; of the others 3 query, 4 path.
+/// Encodes a `Parameter`: field 1 is a body parameter, and field 2 wraps a query (3) or path (4) parameter.
 fn parameter(out: &mut Writer, value: &Value) {
     match text(value, "in") {
         "body" => out.message(1, |out| {
@@ -184,7 +185,7 @@ fn extensions(out: &mut Writer, number: u32, value: &Value) {
     }
 }
 
-/// Any value travels as YAML text; JSON is YAML.
+/// Encodes an `Any`, which holds YAML text. JSON is valid YAML.
 fn any(out: &mut Writer, value: &Value) {
     out.text(2, &value.to_string());
 }

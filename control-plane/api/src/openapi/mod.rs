@@ -1,16 +1,18 @@
-//! OpenAPI documents, generated from the schema table and from what the caller says is served.
+//! OpenAPI documents, generated from the schema table and the list of served resources.
 //!
-//! [`v3`] makes one document per group and version, [`v2`] one for everything, as JSON or in the protobuf encoding
-//! that client-go asks for ([`gnostic`]). What kubectl needs of them: kinds on operations and schemas
-//! (`x-kubernetes-group-version-kind`), the `fieldValidation` parameter on PATCH (it then leaves validation to the
-//! server), the strategic-merge content type and patch markers (client-side apply), descriptions (explain).
+//! [`v3`] generates one document per group version. [`v2`] generates a single document, as JSON or in the
+//! protobuf encoding that client-go requests ([`gnostic`]).
+//!
+//! kubectl depends on `x-kubernetes-group-version-kind` on operations and schemas, the `fieldValidation`
+//! parameter on PATCH (for server-side validation), the strategic merge content type and patch markers (for
+//! client-side apply), and descriptions (for `kubectl explain`).
 //!
 //! ```text
 //! ResourceDoc --paths--> [Operation] --+
 //! Table ------schema---> {schemas}   --+--> v3 | v2 --> JSON --gnostic--> protobuf
 //! ```
 //!
-//! Making a document takes milliseconds to tens of milliseconds; callers keep the result.
+//! Generating a document takes up to tens of milliseconds, so callers should cache the result.
 
 pub mod gnostic;
 mod paths;
@@ -25,40 +27,40 @@ mod tests;
 use crate::GroupVersionKind;
 use crate::schema::Table;
 
-/// The Kubernetes version whose API this is.
+/// The Kubernetes version reported in the documents.
 pub const LEVEL: &str = "v1.37.0";
 
 /// One served resource.
 #[derive(Clone, Debug)]
 pub struct ResourceDoc<'a> {
-    /// Where its kind is described: the built-in table, or a custom resource's own.
+    /// The schema table that defines the kind: the built-in table or that of a CRD.
     pub table: &'a Table,
     /// API group; empty for core.
     pub group: &'a str,
     /// Version within the group.
     pub version: &'a str,
-    /// Kind of its objects.
+    /// The object kind, such as `Pod`.
     pub kind: &'a str,
-    /// Plural, as in paths.
+    /// The plural resource name used in paths.
     pub plural: &'a str,
-    /// Whether objects live in namespaces.
+    /// Whether the resource is namespaced.
     pub namespaced: bool,
-    /// Such as `get`, `list`, `create`, `deletecollection`.
+    /// Supported verbs, such as `get`, `list`, `create` and `deletecollection`.
     pub verbs: Vec<&'a str>,
-    /// Its subresources.
+    /// The served subresources.
     pub subresources: Vec<SubresourceDoc<'a>>,
 }
 
 /// One subresource.
 #[derive(Clone, Debug)]
 pub struct SubresourceDoc<'a> {
-    /// Such as `status`.
+    /// The subresource name, such as `status`.
     pub name: &'a str,
-    /// `apiVersion` of its kind, such as `autoscaling/v1`; empty when it is the resource's own.
+    /// The subresource's `apiVersion`, such as `autoscaling/v1`. Empty if it is the same as the parent's.
     pub api_version: &'a str,
-    /// Its kind, such as `Scale`; empty when it is the resource's own.
+    /// The subresource's kind, such as `Scale`. Empty if it is the same as the parent's.
     pub kind: &'a str,
-    /// Such as `get`, `patch`, `update`.
+    /// Supported verbs, such as `get`, `patch` and `update`.
     pub verbs: Vec<&'a str>,
 }
 
@@ -67,7 +69,7 @@ impl ResourceDoc<'_> {
         GroupVersionKind::new(self.group, self.version, self.kind)
     }
 
-    /// `/api/v1` or `/apis/apps/v1`.
+    /// The path prefix, such as `/api/v1` or `/apis/apps/v1`.
     fn root(&self) -> String {
         if self.group.is_empty() {
             format!("/api/{}", self.version)

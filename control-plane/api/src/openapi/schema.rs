@@ -1,4 +1,4 @@
-//! Types of a table as OpenAPI schemas, in the dialect of either version.
+//! Converts schema table types to OpenAPI v2 or v3 schemas.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,15 +8,15 @@ use super::version_2;
 use crate::GroupVersionKind;
 use crate::schema::{Field, Format, ListKind, Shape, Table, TypeId};
 
-/// Says that an object may have fields which its schema does not name.
+/// The extension that allows undeclared fields in an object.
 const PRESERVE: &str = "x-kubernetes-preserve-unknown-fields";
 
-/// Which version of OpenAPI is written.
+/// The OpenAPI version to generate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Dialect {
-    /// Swagger 2.0: references stand alone, unions are strings.
+    /// Swagger 2.0: references are bare `$ref`s, and unions are strings.
     V2,
-    /// 3.0: references are wrapped so that siblings count, unions are `oneOf`.
+    /// OpenAPI 3.0: references are wrapped in `allOf` so that sibling keywords apply, and unions are `oneOf`.
     V3,
 }
 
@@ -29,7 +29,7 @@ impl Dialect {
     }
 }
 
-/// Collects the schemas that a document needs: what is asked for, and all that refers to.
+/// Collects a document's schemas, including transitively referenced ones.
 pub(super) struct Schemas {
     dialect: Dialect,
     done: BTreeMap<String, Value>,
@@ -41,13 +41,13 @@ impl Schemas {
         Self { dialect, done: BTreeMap::new(), wanted: BTreeSet::new() }
     }
 
-    /// The schema of a kind; its name, if the table has it.
+    /// Adds the schema of a kind and returns its name, or `None` if the table lacks the kind.
     pub(super) fn add_kind(&mut self, table: &Table, gvk: &GroupVersionKind) -> Option<String> {
         let id = table.kind(gvk)?;
         Some(self.add(table, id))
     }
 
-    /// The schema of a list of a custom kind, which no table has.
+    /// Synthesizes the list schema of a custom kind, since CRD tables do not define one.
     pub(super) fn add_custom_list(&mut self, gvk: &GroupVersionKind, item: &str) -> String {
         let name = format!("{item}List");
         let meta = "io.k8s.apimachinery.pkg.apis.meta.v1.ListMeta";
@@ -69,14 +69,14 @@ impl Schemas {
         name
     }
 
-    /// A type of the built-in table, by name.
+    /// Adds the built-in type `name`, if it exists.
     pub(super) fn add_native(&mut self, name: &str) {
         if let Some(id) = Table::builtin().by_name(name) {
             self.add(Table::builtin(), id);
         }
     }
 
-    /// The same, for an answer; none when there is no such type.
+    /// Adds the built-in type `name` and returns its schema name, or `None` if it does not exist.
     pub(super) fn add_named(&mut self, name: &str) -> Option<String> {
         let id = Table::builtin().by_name(name)?;
         Some(self.add(Table::builtin(), id))
@@ -90,7 +90,7 @@ impl Schemas {
     fn add(&mut self, table: &Table, id: TypeId) -> String {
         let name = table.get(id).name.clone();
         self.add_one(table, id);
-        // What a custom table calls native is described, with words, in the built-in one.
+        // Take built-in types referenced by a CRD from the built-in table, which has their descriptions.
         while let Some(wanted) = self.wanted.pop_first() {
             let is_native = table.is_custom() && Table::builtin().by_name(&wanted).is_some();
             let from = if is_native { Table::builtin() } else { table };
@@ -111,7 +111,8 @@ impl Schemas {
             None => self.definition(table, id),
         };
         if self.is_plain(table) && schema.remove(PRESERVE).is_some() {
-            // Not even what every object has: kubectl would take it for all that there may be.
+            // Omit even `apiVersion`, `kind` and `metadata`: kubectl would treat them as the only allowed
+            // fields.
             schema = object(json!({"type": "object"}));
         }
         set_text(&mut schema, "description", table.doc(definition.doc));
@@ -123,19 +124,20 @@ impl Schemas {
         self.done.insert(definition.name.clone(), Value::Object(schema));
     }
 
-    /// The schema of a custom resource as its author wrote it, with what every object has.
+    /// Returns the schema as declared in the CRD, plus `apiVersion`, `kind` and `metadata`.
     fn declared(&mut self, table: &Table, id: TypeId) -> Option<Map<String, Value>> {
         let is_kind = table.kinds().any(|(_, of)| of == id);
         let published = table.published().filter(|_| is_kind)?;
         let Ok(Value::Object(mut schema)) = serde_json::from_str(published) else { return None };
         if self.dialect == Dialect::V2 {
             if schema.get("x-kubernetes-preserve-unknown-fields") == Some(&Value::Bool(true)) {
-                // A client that is told of some fields refuses the others.
+                // If any properties were listed, clients would reject all others.
                 return Some(object(json!({"type": "object"})));
             }
             version_2::simplify(&mut schema);
         }
-        // They are described in the words of a built-in kind, as `kubectl explain` shows them upstream.
+        // Copy the standard fields from a built-in kind, so that `kubectl explain` shows upstream's
+        // descriptions.
         let builtin = Table::builtin();
         let model = builtin.get(builtin.by_name("io.k8s.api.core.v1.ConfigMap")?);
         let Shape::Object { fields, .. } = &model.shape else { return None };
@@ -146,12 +148,13 @@ impl Schemas {
         Some(schema)
     }
 
-    /// Whether this is for kubectl's check of custom resources, which takes the fields it is told for all there are.
+    /// Whether an OpenAPI v2 schema is being generated for a custom resource. kubectl validates objects
+    /// against such a schema and rejects fields that it does not list.
     fn is_plain(&self, table: &Table) -> bool {
         self.dialect == Dialect::V2 && table.is_custom()
     }
 
-    /// A type in full.
+    /// Returns the inline definition of a type.
     fn definition(&mut self, table: &Table, id: TypeId) -> Map<String, Value> {
         let definition = table.get(id);
         match &definition.shape {
@@ -212,7 +215,7 @@ impl Schemas {
             schema.insert("default".into(), default.clone());
         }
         if field.nullable && self.is_plain(table) {
-            // It has no word for null, so that anything goes.
+            // OpenAPI v2 cannot express `nullable`, so allow any value.
             schema.retain(|key, _| !matches!(key.as_str(), "type" | "items" | "properties"));
         } else if field.nullable {
             let key = if self.dialect == Dialect::V3 { "nullable" } else { "x-nullable" };
@@ -226,7 +229,7 @@ impl Schemas {
         Value::Object(schema)
     }
 
-    /// A type where it is used: named ones by reference.
+    /// Returns a reference for a named type, or the inline definition of an anonymous one.
     fn inner(&mut self, table: &Table, id: TypeId) -> Value {
         let definition = table.get(id);
         if definition.name.is_empty() {

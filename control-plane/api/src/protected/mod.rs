@@ -1,10 +1,12 @@
 //! The table of protected data (invariants C8 and C9).
 //!
-//! RBAC grants permissions by resource, and many add-ons may write ConfigMaps and Leases. Some of those objects decide what the cluster
-//! trusts. Each [`Row`] selects such objects, and says who may write them, whether they are secret, and when a restore may touch them.
+//! RBAC grants permissions by resource, and many add-ons may write ConfigMaps and Leases. Some of those
+//! objects determine what the cluster trusts. Each [`Row`] selects such objects and specifies their writers,
+//! whether they are secret, and when a restore may modify them.
 //!
-//! The registry checks every write against the table, in addition to authorization. Code that takes authority from an object asks for a
-//! [`Protected`] value, which only a [`Row`] produces, so it cannot rely on an object that the registry does not guard.
+//! The registry checks every write against the table, in addition to authorization. Code that bases a trust
+//! decision on an object requires a [`Protected`] value, which only a [`Row`] can produce, so it cannot rely
+//! on an unguarded object.
 
 mod table;
 #[cfg(test)]
@@ -17,39 +19,40 @@ use serde_json::Value;
 pub use self::table::*;
 use crate::{identity, meta};
 
-/// Verb, API group and resource of the cluster-wide permission that makes a user a writer. The resource name is [`Row::id`].
-/// The role `cluster-admin` has it through its wildcards.
+/// The cluster-wide permission (verb, API group, resource) that lets a user write protected objects. The
+/// resource name is [`Row::id`]. The `cluster-admin` role grants this permission through its wildcards.
 pub const PERMISSION: (&str, &str, &str) = ("write", "kontiki.io", "protecteddata");
 
-/// One class of protected objects. In a namespace or a name, a trailing `*` matches any suffix.
+/// A class of protected objects. A trailing `*` in the namespace or name pattern matches any suffix.
 #[derive(Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Row {
-    /// The name of the row in error messages and RBAC rules.
+    /// Identifies this class of objects in error messages and RBAC rules.
     pub id: &'static str,
     /// The API group of the objects.
     pub group: &'static str,
-    /// Their resource.
+    /// The resource of the objects.
     pub resource: &'static str,
-    /// Their kind.
+    /// The kind of the objects.
     pub kind: &'static str,
-    /// Their namespace.
+    /// The namespace pattern.
     pub namespace: &'static str,
-    /// Their name, or empty if only `markers` select them.
+    /// The name pattern, or empty if only `markers` select objects.
     pub name: &'static str,
-    /// Each of these selects an object of the namespace, whatever its name.
+    /// An object in the namespace that matches any marker is selected regardless of its name.
     pub markers: &'static [Marker],
-    /// Who may write them, besides administrators. API servers are administrators.
+    /// The allowed writers, in addition to administrators, which include API servers.
     pub writers: &'static [Writer],
-    /// Whether a controller recreates the ConfigMap, so that other users may delete it and change its metadata.
+    /// Whether a controller recreates the ConfigMap. If so, users who are not allowed writers may still
+    /// delete the ConfigMap or change its metadata.
     pub is_republished: bool,
-    /// Whether the content is secret. All rows of a resource agree on this.
+    /// Whether the content is secret. The value is the same in every [`Row`] for a given resource.
     pub is_secret: bool,
-    /// When a rollback or an undelete may write them.
+    /// When a rollback or an undelete may write the objects.
     pub restore: Restore,
 }
 
-/// Selects objects by something other than their name.
+/// Selects objects by label or content instead of by name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Marker {
     /// The object has this label with this value.
@@ -58,7 +61,7 @@ pub enum Marker {
     NoData,
 }
 
-/// Users who may write the objects of a row, provided that they are also authorized to.
+/// Users who may write a class of protected objects. They must also pass regular authorization.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Writer {
     /// Every user.
@@ -67,7 +70,8 @@ pub enum Writer {
     User(&'static str),
     /// The members of this group.
     Group(&'static str),
-    /// This service account of `kube-system`, and the controller manager, which can act as any of them.
+    /// The named service account in `kube-system`. Also matches the controller manager, which can act as any
+    /// service account there.
     Controller(&'static str),
     /// The plugin with this name.
     Plugin(&'static str),
@@ -75,20 +79,22 @@ pub enum Writer {
     Node,
     /// The node in the object's `spec.nodeName`, for updates that leave the spec unchanged.
     AssignedNode,
-    /// Users who may apply this verb and resource to the Node that the object is named after.
+    /// Users with this permission (verb, resource) on the Node that the object is named after.
     NodePermission(&'static str, &'static str),
 }
 
-/// When a rollback or an undelete may write an object. It does so as its caller, who must be a writer.
+/// The condition under which a rollback or an undelete may write an object. The write is performed as the
+/// requesting user, who must be an allowed writer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Restore {
-    /// Also as part of a namespace or an owner.
+    /// In any restore, including that of the object's namespace or owner.
     Always,
-    /// Only if the request names the object, because its earlier state could undo a revocation.
+    /// Restore the object only if the request names it explicitly, because its earlier state could undo a
+    /// revocation.
     ByName,
 }
 
-/// An object that only the writers of its row can have written.
+/// A protected object. Only the writers allowed by its [`Row`] can have written it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Protected<T>(Arc<T>);
 
@@ -100,7 +106,7 @@ impl<T> Deref for Protected<T> {
     }
 }
 
-/// The fields by which a row selects an object.
+/// The object fields that a [`Row`] matches on.
 pub trait Selectable {
     /// Whether the object has this kind.
     fn is_kind(&self, kind: &str) -> bool;
@@ -134,7 +140,7 @@ impl Selectable for Value {
     }
 }
 
-/// The user who makes a write.
+/// The user performing a write.
 pub trait Requester {
     /// The user name.
     fn name(&self) -> &str;
@@ -144,25 +150,27 @@ pub trait Requester {
     fn may(&self, verb: &str, group: &str, resource: &str, name: &str) -> bool;
 }
 
-/// Whether the objects of a resource are secret, in every revision and copy.
+/// Whether a resource holds secret data. This applies to every revision and copy of its objects.
 pub fn is_secret(group: &str, resource: &str) -> bool {
     rows_of(group, resource).any(|row| row.is_secret)
 }
 
-/// The API group and the name of each secret resource.
+/// Returns the API group and name of each resource that holds secret data.
 pub fn secret_resources() -> impl Iterator<Item = (&'static str, &'static str)> {
     let whole = TABLE.iter().filter(|row| row.is_secret && row.namespace == "*" && row.name == "*");
     whole.map(|row| (row.group, row.resource))
 }
 
-/// The first row that selects an object.
+/// Returns the first entry in the protected data table that matches `object`.
 pub fn row_of(group: &str, resource: &str, object: &Value) -> Option<&'static Row> {
     rows_of(group, resource).find(|row| row.selects(object))
 }
 
-/// The row that forbids a write, if any. `old` is `None` for a creation, and `new` for a deletion.
+/// Returns the [`Row`] that forbids a write, if any. `old` is `None` for a create, and `new` is `None` for a
+/// delete.
 ///
-/// Both states count, so only a writer can move an object into a row or out of it.
+/// Both the old and the new object are checked, so only an allowed writer can move an object into or out of a
+/// protected class.
 pub fn forbidding_row(
     requester: &dyn Requester,
     (group, resource): (&str, &str),
@@ -179,12 +187,14 @@ pub fn forbidding_row(
 }
 
 impl Row {
-    /// The object, if it belongs to this row. It must have been read from the cluster.
+    /// Wraps `object` as [`Protected`] if it belongs to this class. The object must have been read from the
+    /// cluster.
     pub fn accept(&self, object: Arc<Value>) -> Option<Protected<Value>> {
         self.contains(&*object).then_some(Protected(object))
     }
 
-    /// Like [`accept`](Self::accept), for a typed object. `fields` must describe it: use `kontiki_client::protected::accept`.
+    /// Like [`accept`](Self::accept), but for a typed object. `fields` must describe `object`. Call
+    /// `kontiki_client::protected::accept`, which ensures this, instead of calling this method directly.
     pub fn accept_typed<T>(&self, object: &Arc<T>, fields: &dyn Selectable) -> Option<Protected<T>> {
         self.contains(fields).then(|| Protected(Arc::clone(object)))
     }
@@ -212,8 +222,12 @@ impl Row {
             && old["spec"]["nodeName"].as_str().is_some_and(|node| Writer::Node.includes(requester, node))
     }
 
-    /// A storage version migration rewrites every object as it is. Other users must not: a change of `managedFields` alone creates a
-    /// revision, which makes the writers' updates conflict and keeps the Lease of a dead leader from expiring.
+    /// Whether this write is permitted even if the user is not an allowed writer. That is the case if it
+    /// deletes a republished ConfigMap or leaves its data unchanged, or if it is a no-op rewrite by the
+    /// storage version migrator.
+    ///
+    /// Other users may not perform no-op rewrites. Even a `managedFields` change creates a revision, which
+    /// causes update conflicts and keeps a dead leader's Lease from expiring.
     fn is_harmless(&self, requester: &dyn Requester, old: &Value, new: Option<&Value>) -> bool {
         if self.is_republished {
             let fields = ["data", "binaryData", "immutable"];
@@ -237,14 +251,15 @@ impl Writer {
             }
             Self::Plugin(plugin) => user.strip_prefix("system:kontiki:plugin:") == Some(plugin),
             Self::Node => identity::node_of(user, requester.groups()) == Some(name),
-            // Depends on the write: see `Row::is_node_report`.
+            // This case depends on the contents of the write, so `Row::is_node_report` checks it.
             Self::AssignedNode => false,
             Self::NodePermission(verb, resource) => requester.may(verb, "", resource, name),
         }
     }
 }
 
-/// Whether a controller completes the deletion of a namespace or an owner. Only a writer can have given the object an owner.
+/// Whether the write is part of namespace deletion or garbage collection. Garbage collection is safe to allow
+/// because only an allowed writer can have set the object's owner references.
 fn is_cleanup(requester: &dyn Requester, old: &Value, new: Option<&Value>) -> bool {
     let is = |account| Writer::Controller(account).includes(requester, "");
     let is_collector = is("generic-garbage-collector");

@@ -1,4 +1,4 @@
-//! The rows. docs/security.md lists them for administrators.
+//! The protected data rows, documented for administrators in docs/security.md.
 
 use super::{
     Marker::{Label, NoData},
@@ -23,29 +23,30 @@ const EXPORTED_SERVICE: Resource = ("multicluster.kontiki.io", "exportedservices
 const CLUSTER_PROFILE: Resource = ("multicluster.x-k8s.io", "clusterprofiles", "ClusterProfile", false);
 
 const SYSTEM: &str = "kube-system";
-/// The members of a cluster set, at their hub.
+/// The group under which cluster set members authenticate to their hub.
 const MEMBERS: Writer = Group("system:bootstrappers:kontiki:clusterset:members");
 
-/// Declares each row as a constant and as an entry of the table, so that no row can be left out of it.
+/// Declares each [`Row`] as a constant and adds it to `TABLE`, so that none can be omitted.
 macro_rules! table {
     ($($(#[$doc:meta])* $name:ident = $row:expr;)*) => {
         $($(#[$doc])* pub const $name: Row = $row;)*
 
-        /// All rows. An object belongs to the first that selects it.
+        /// All classes of protected objects. An object belongs to the first class that matches it.
         pub const TABLE: &[Row] = &[$($name),*];
     };
 }
 
 table! {
-    /// The CA, the server addresses and the settings for machines that join.
+    /// The cluster CA, server addresses and settings used by joining machines.
     CLUSTER_INFO = row("cluster-info", CONFIG_MAP, "kube-public", "cluster-info", &[Controller("bootstrap-signer")]);
-    /// The CAs that a rotation announces.
+    /// The CAs published during a CA rotation.
     CLUSTER_CA = row("cluster-ca", CONFIG_MAP, SYSTEM, "kontiki-cluster-ca", &[]);
-    /// The CAs by which aggregated API servers authenticate requests.
+    /// The CAs that aggregated API servers use to authenticate requests.
     EXTENSION_CA = row("extension-ca", CONFIG_MAP, SYSTEM, "extension-apiserver-authentication", &[]);
     /// The revoked client certificates.
     REVOCATIONS = row("revocations", CONFIG_MAP, revocation::NAMESPACE, revocation::NAME, &[]);
-    /// The records of nodes that have left. Add-ons keep ConfigMaps in every namespace, but theirs have data.
+    /// ConfigMaps that record which nodes have left the cluster. Some add-ons create a ConfigMap in every
+    /// namespace, but those ConfigMaps contain data and therefore do not match this class.
     DEPARTED_NODES = Row {
         markers: &[NoData, Label(identity::LEFT_LABEL, "true")],
         ..row("departed-nodes", CONFIG_MAP, identity::LEFT_NAMESPACE, "", &[
@@ -54,7 +55,7 @@ table! {
             NodePermission("delete", "nodes"),
         ])
     };
-    /// The CA by which pods verify the API server.
+    /// The CA that pods use to verify the API server.
     ROOT_CA = Row {
         is_republished: true,
         ..row("root-ca", CONFIG_MAP, "*", "kube-root-ca.crt", &[Controller("root-ca-cert-publisher")]).restorable()
@@ -72,9 +73,10 @@ table! {
     ADDRESS_POOLS = row("address-pools", CONFIG_MAP, SYSTEM, "address-pools", &[]).restorable();
     /// The upstream servers and stub domains of cluster DNS.
     DNS = row("dns", CONFIG_MAP, SYSTEM, "kube-dns", &[]).restorable();
-    /// The configuration of the Prometheus add-on, which decides where it sends its token.
+    /// The Prometheus add-on's configuration, which determines where Prometheus sends its token.
     PROMETHEUS = row("prometheus", CONFIG_MAP, SYSTEM, "kontiki-prometheus*", &[]).restorable();
-    /// Reserved, so that an object of a later version cannot be planted before the upgrade.
+    /// ConfigMap names reserved for future use. This prevents an attacker from creating an object now that a
+    /// later Kontiki version would trust after an upgrade.
     RESERVED = row("reserved", CONFIG_MAP, SYSTEM, "kontiki-*", &[]);
 
     /// The addresses of the API servers.
@@ -82,27 +84,29 @@ table! {
         markers: &[Label(identity::SERVER_LEASE, "true")],
         ..row("servers", LEASE, SYSTEM, "kontiki-*", &[])
     };
-    /// The heartbeats of nodes. Virtual kubelets run as service accounts that may write the status of their Nodes.
+    /// Node heartbeat Leases. Virtual kubelets run as service accounts, so users who may write a Node's
+    /// status may also write its Lease.
     HEARTBEATS = row("heartbeats", LEASE, "kube-node-lease", "*", &[
         Node,
         Controller("node-controller"),
         NodePermission("patch", "nodes/status"),
         NodePermission("update", "nodes/status"),
     ]);
-    /// The leader election of the scheduler.
+    /// The scheduler's leader election Lease.
     SCHEDULER_ELECTION = row("scheduler-election", LEASE, SYSTEM, "kube-scheduler", &[
         User("system:kube-scheduler"),
         Controller("kube-scheduler"),
     ]);
-    /// The leader election of the controllers.
+    /// The controller manager's leader election Lease.
     CONTROLLER_ELECTION = row("controller-election", LEASE, SYSTEM, "kube-controller-manager", &[
         Controller("kube-controller-manager"),
     ]);
-    /// The leader election of the upgrade controller.
+    /// The upgrade controller's leader election Lease.
     UPGRADE_ELECTION = row("upgrade-election", LEASE, SYSTEM, "upgrade", &[Plugin("upgrade")]);
-    /// The leader election of the cluster set's plugins.
+    /// The leader election Lease for the cluster set plugins.
     CLUSTERSET_ELECTION = row("clusterset-election", LEASE, SYSTEM, "clusterset", &[User("system:clusterset")]);
-    /// At a hub: the heartbeats of members, and their requests to leave. RBAC confines each member to its own.
+    /// Leases on the hub cluster that carry each member's heartbeat and leave request. RBAC restricts each
+    /// member to its own Lease.
     MEMBER_HEARTBEATS = row("member-heartbeats", LEASE, "clusterset-*", "member", &[
         MEMBERS,
         Plugin("clusterset-membership-hub"),
@@ -113,11 +117,11 @@ table! {
         markers: &[Label("kubernetes.io/service-name", "kubernetes")],
         ..row("server-endpoints", ENDPOINT_SLICE, "default", "kubernetes", &[])
     };
-    /// The order to run another binary.
+    /// Upgrade objects, which instruct machines to run a different binary.
     UPGRADES = row("upgrades", UPGRADE, "*", "*", &[Plugin("upgrade")]);
-    /// The orders that give a node access to a volume's backups.
+    /// VolumeTasks, which give a node access to a volume's backups.
     VOLUME_TASKS = row("volume-tasks", VOLUME_TASK, "*", "*", &[Plugin("volume-backups"), AssignedNode]);
-    /// A Node holds the key with which its machine joined.
+    /// Nodes, which hold the key that their machine joined with.
     NODES = row("nodes", NODE, "*", "*", &[Authorized]);
     /// The members of a cluster set.
     CLUSTER_PROFILES = row("cluster-profiles", CLUSTER_PROFILE, "kontiki-clusterset", "*", &[
@@ -125,27 +129,28 @@ table! {
         Plugin("clusterset-membership-hub"),
         Plugin("clusterset-leave"),
     ]);
-    /// At a hub: the keys and addresses of each member's nodes.
+    /// The node keys and addresses of each member cluster, stored on the hub.
     CLUSTER_NETWORKS = row("cluster-networks", CLUSTER_NETWORK, "clusterset-*", "*", &[MEMBERS]);
-    /// At a hub: the endpoints that each member exports.
+    /// The endpoints exported by each member cluster, stored on the hub.
     EXPORTED_SERVICES = row("exported-services", EXPORTED_SERVICE, "clusterset-*", "*", &[MEMBERS]);
 
-    /// The CA with which API servers authenticate to aggregated ones.
+    /// The CA that API servers use to authenticate to aggregated API servers.
     FRONT_PROXY_CA = row("front-proxy-ca", SECRET, SYSTEM, "front-proxy-ca", &[]);
     /// The objects that each server has applied from its manifests, and may therefore prune.
     MANIFEST_INVENTORIES = row("manifest-inventories", SECRET, SYSTEM, "kontiki-manifests-*", &[Plugin("manifests")]);
-    /// The hub that this cluster takes workloads and routes from.
+    /// Identifies the hub from which this cluster receives workloads and routes.
     MEMBERSHIP = row("membership", SECRET, SYSTEM, "kontiki-clusterset*", &[
         Plugin("clusterset-membership"),
         Plugin("clusterset-leave"),
     ]);
-    /// The requests of clusters to join this hub.
+    /// Requests from other clusters to join this hub.
     JOIN_REQUESTS = row("join-requests", SECRET, SYSTEM, "clusterset-join-*", &[Authorized]);
-    /// The tokens with which machines and clusters join. Provisioning tools create them.
+    /// Bootstrap tokens for joining machines and clusters. Provisioning tools create these tokens.
     BOOTSTRAP_TOKENS = row("bootstrap-tokens", SECRET, SYSTEM, "bootstrap-token-*", &[Authorized]);
     /// All other Secrets.
     SECRETS = row("secrets", SECRET, "*", "*", &[Authorized]).restorable();
-    /// A Work holds copies of the Secrets that are placed on a member. RBAC lets the member write only its status.
+    /// Work objects, which hold copies of the Secrets placed on a member cluster. RBAC lets the member write
+    /// only a Work's status.
     WORKS = row("works", WORK, "*", "*", &[Plugin("clusterset-placement-hub"), MEMBERS]).restorable();
 }
 

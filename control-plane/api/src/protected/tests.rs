@@ -6,7 +6,7 @@ const ADD_ON: &str = "system:serviceaccount:kube-system:add-on";
 const MIGRATOR: &str = "system:serviceaccount:kube-system:storage-version-migrator-controller";
 const COLLECTOR: &str = "system:serviceaccount:kube-system:generic-garbage-collector";
 
-/// A user whose name is also their only permission.
+/// A test user with a single permission, which is encoded in the user name.
 struct User(&'static str, Vec<String>);
 
 impl Requester for User {

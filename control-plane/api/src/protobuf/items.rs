@@ -1,8 +1,9 @@
-//! The items of a list, each written with the help of the one before it.
+//! Encodes list items by reusing the output for the previous item.
 //!
-//! Neighbours in a list are mostly pods of one workload, and differ in a few values. A value whose JSON text is the same as in
-//! the item before is not parsed again: its bytes are copied. Objects and lists of objects that differ are taken apart here, and
-//! all other values go to the [`Encoder`], so the output is the same as without this module.
+//! Adjacent list items are usually pods of the same workload and differ in only a few values. If a value has
+//! the same JSON text as in the previous item, its encoded bytes are copied from that item. Otherwise, this
+//! module recurses into objects and lists of objects, and passes all other values to the [`Encoder`]. The
+//! output is identical to encoding each item separately.
 
 use serde::de::{Deserialize as _, DeserializeSeed as _, IgnoredAny};
 
@@ -10,11 +11,11 @@ use super::encode::{EncodeError, Encoder, ITEMS, METADATA, OBJECT_META, Value, f
 use super::wire::Writer;
 use crate::schema::{Field, Shape, Table, TypeId};
 
-/// Levels that are taken apart: enough to reach one container in the pod template of a Deployment.
+/// Maximum recursion depth: enough to reach a container in a Deployment's pod template.
 const DEPTH_MAX: usize = 6;
-/// Items of a nested list that are remembered each for itself. Further ones share the last place.
+/// Number of cache slots per nested list. Further items share the last slot.
 const LIST_ITEMS_MAX: usize = 16;
-/// Bytes of input after which the remembered values are dropped, which bounds their memory.
+/// Input bytes after which the cache is cleared, to bound its memory.
 const INPUT_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// Writes the items of one list.
@@ -25,12 +26,12 @@ pub struct ItemWriter<'a> {
 }
 
 impl<'a> ItemWriter<'a> {
-    /// For the objects of this encoder.
+    /// Creates a writer with an empty cache.
     pub fn new(encoder: &'a Encoder) -> Self {
         Self { encoder, previous: Previous::default(), input_bytes: 0 }
     }
 
-    /// Writes the same as [`Encoder::item`].
+    /// Produces the same output as [`Encoder::item`].
     pub fn item(&mut self, out: &mut Writer, json: &[u8]) -> Result<(), EncodeError> {
         if self.input_bytes > INPUT_BYTES_MAX {
             *self = Self::new(self.encoder);
@@ -52,10 +53,10 @@ impl<'a> ItemWriter<'a> {
     }
 }
 
-/// What stood last at one place of the object.
+/// The last value seen at one field path, and its encoding.
 ///
-/// The functions take a text that begins with their value, and answer what follows it. They answer `None` for anything but
-/// compact JSON with known fields.
+/// Each method consumes a value from the start of its input and returns the remaining input. It returns
+/// `None` if the input is not compact JSON or contains an unknown field.
 #[derive(Default)]
 struct Previous {
     json: String,
@@ -97,9 +98,9 @@ impl Previous {
             _ => parse(text, Some(Value { out: &mut *out, path, ty, is_message }))?,
         };
         self.json.clear();
-        // No two items have the same metadata.
+        // Metadata differs for every item, so it is not worth caching.
         let is_unique = depth == 0 && matches!(path, [METADATA]);
-        // A number may be the beginning of a longer one.
+        // Do not cache numbers: one could be a prefix of another.
         if !is_unique && !text.starts_with(|first: char| first == '-' || first.is_ascii_digit()) {
             self.json.push_str(&text[..text.len() - rest.len()]);
             self.encoded.clear();
@@ -130,7 +131,7 @@ impl Previous {
         }
     }
 
-    /// The place in `fields` of the key with which a text begins. Mostly it is `expected`.
+    /// Returns the index in `fields` of the key at the start of `text`, trying `expected` first.
     fn place_of(&mut self, text: &str, ty: TypeId, expected: usize) -> Option<usize> {
         let is_named = |(field, _): &(&Field, Self)| {
             text.as_bytes().get(field.name.len()) == Some(&b'"') && text.starts_with(field.name.as_str())
@@ -172,7 +173,7 @@ impl Previous {
     }
 }
 
-/// Writes or skips the value with which a text begins, and answers what follows it.
+/// Encodes or skips the value at the start of `text` and returns the remainder.
 fn parse<'t>(text: &'t str, to: Option<Value<'_>>) -> Option<&'t str> {
     if text.starts_with(|first: char| first.is_ascii_whitespace()) {
         return None;

@@ -1,23 +1,23 @@
 //! Protobuf bodies (`application/vnd.kubernetes.protobuf`), transcoded by the schema table.
 //!
-//! client-go and controller-runtime send and ask for built-in kinds so by default. Nothing is generated: the table knows
-//! every field's number, and the rules below are those of the reference implementation.
+//! client-go and controller-runtime use this encoding for built-in kinds by default. There is no generated
+//! code: the table holds the field numbers, and the rules below match upstream.
 //!
-//! | what | bytes |
+//! | value | encoding |
 //! |---|---|
 //! | a body | `k8s\0`, then `Unknown`: 1 type (1 apiVersion, 2 kind), 2 the object, 3 and 4 empty |
-//! | a field that JSON has | written, zero or not |
-//! | a field that JSON leaves out | left out: readers take the zero value |
+//! | a field present in JSON | written, even if zero |
+//! | a field absent from JSON | omitted; decoders use the zero value |
 //! | a list | one entry per item, never packed |
 //! | a map | one entry per key: 1 key, 2 value |
-//! | an embedded struct | a message of its own, although JSON shows its fields in place; in parts, which readers merge |
+//! | an embedded struct | a nested message (inlined in JSON), written in parts that decoders merge |
 //! | time | 1 seconds, 2 nanoseconds; empty when zero |
 //! | quantity | 1 text |
 //! | int-or-string | 1 type (0 integer, 1 string), 2 integer, 3 string |
 //! | raw JSON | 1 bytes of JSON |
 //!
-//! Decoding gives what JSON would have given before canonicalization: hand the result to
-//! [`schema::check`](crate::schema::check) like any other body.
+//! Decoding yields JSON that is not yet canonicalized. Pass it to [`schema::check`](crate::schema::check)
+//! like any other body.
 
 mod decode;
 mod encode;
@@ -31,14 +31,14 @@ pub use decode::{DecodeError, decode};
 pub use encode::{EncodeError, Encoder, around_items, watch_event};
 pub use items::ItemWriter;
 
-/// Media type of bodies.
+/// Media type for protobuf request and response bodies.
 pub const MEDIA_TYPE: &str = "application/vnd.kubernetes.protobuf";
 
-/// Media type of watches: each event is preceded by its length in four bytes, big-endian.
+/// Media type for protobuf watch streams. Each event has a four-byte, big-endian length prefix.
 pub const WATCH_MEDIA_TYPE: &str = "application/vnd.kubernetes.protobuf;stream=watch";
 
-/// How every body begins.
+/// The prefix of every body.
 const MAGIC: &[u8] = b"k8s\0";
 
-/// Nesting of messages: the same bound as for JSON.
+/// Maximum message nesting depth, the same as for JSON.
 const DEPTH_MAX: usize = 128;

@@ -1,13 +1,13 @@
 //! The protobuf wire format: varints, lengths, 64-bit numbers.
 
-/// Writes one message. Empty texts and false are left out, as proto3 does, by [`Writer::text`] and
-/// [`Writer::boolean`]; the rest always write.
+/// Writes one message. As in proto3, [`Writer::text`] and [`Writer::boolean`] omit default values. The other
+/// methods always write their field.
 #[derive(Debug, Default)]
 pub struct Writer {
     out: Vec<u8>,
 }
 
-/// A message that was begun.
+/// A nested message started by [`Writer::begin`] and not yet ended.
 #[derive(Debug)]
 #[must_use]
 pub struct Open {
@@ -21,65 +21,65 @@ const LENGTH: u32 = 2;
 const FIXED32: u32 = 5;
 
 impl Writer {
-    /// A message behind some other bytes.
+    /// Creates a writer whose output starts with `bytes`.
     pub fn starting_with(bytes: &[u8]) -> Self {
         Self { out: bytes.to_vec() }
     }
 
-    /// An empty message with room for `bytes`.
+    /// Creates an empty writer with a capacity of `bytes`.
     pub fn with_capacity(bytes: usize) -> Self {
         Self { out: Vec::with_capacity(bytes) }
     }
 
-    /// The message.
+    /// Returns the encoded bytes.
     pub fn finish(self) -> Vec<u8> {
         self.out
     }
 
-    /// A text, unless it is empty.
+    /// Writes a string field, unless it is empty.
     pub fn text(&mut self, number: u32, text: &str) {
         if !text.is_empty() {
             self.bytes(number, text.as_bytes());
         }
     }
 
-    /// Bytes, also when empty.
+    /// Writes a bytes field, even if empty.
     pub fn bytes(&mut self, number: u32, bytes: &[u8]) {
         self.announce(number, bytes.len());
         self.out.extend_from_slice(bytes);
     }
 
-    /// True, or nothing.
+    /// Writes a boolean field, unless it is false.
     pub fn boolean(&mut self, number: u32, value: bool) {
         if value {
             self.integer(number, 1);
         }
     }
 
-    /// An integer, also when zero; negative ones as their two's complement in 64 bits.
+    /// Writes a varint field, even if zero. Pass negative values as 64-bit two's complement.
     pub fn integer(&mut self, number: u32, value: u64) {
         self.key(number, VARINT);
         self.varint(value);
     }
 
-    /// A floating-point number, also when zero.
+    /// Writes a double field, even if zero.
     pub fn double(&mut self, number: u32, value: f64) {
         self.key(number, FIXED64);
         self.out.extend_from_slice(&value.to_le_bytes());
     }
 
-    /// A message, also when empty.
+    /// Writes a nested message, even if empty.
     pub fn message(&mut self, number: u32, write: impl FnOnce(&mut Self)) {
         let open = self.begin(number);
         write(self);
         self.end(open);
     }
 
-    /// Begins a message in place; what is written until [`Writer::end`] belongs to it.
+    /// Starts a nested message that contains all fields written until [`Writer::end`].
     pub fn begin(&mut self, number: u32) -> Open {
         let before = self.out.len();
         self.key(number, LENGTH);
-        // Most messages are so short that their length takes one byte.
+        // Reserve one byte for the length, which is enough for most messages.
         self.out.push(0);
         Open { before, start: self.out.len() }
     }
@@ -91,7 +91,8 @@ impl Writer {
             self.out[open.start - 1] = length as u8;
             return;
         }
-        // The first byte of the length has its place. The others are written behind the message, and rotated before it.
+        // Only one byte was reserved for the length prefix. Append the remaining length bytes, then rotate
+        // them into place before the message.
         self.out[open.start - 1] = length as u8 | 0x80;
         self.varint(length as u64 >> 7);
         let message = &mut self.out[open.start..];
@@ -99,27 +100,27 @@ impl Writer {
         message.rotate_right(more);
     }
 
-    /// Ends a message, or forgets that it was begun when nothing was written.
+    /// Ends a nested message, or discards it if it is empty.
     pub fn end_unless_empty(&mut self, open: Open) {
         if self.out.len() == open.start { self.out.truncate(open.before) } else { self.end(open) }
     }
 
-    /// Appends fields that are encoded already.
+    /// Appends already encoded fields.
     pub(super) fn append(&mut self, encoded: &[u8]) {
         self.out.extend_from_slice(encoded);
     }
 
-    /// What was written since [`Writer::len`] was `start`.
+    /// Returns the bytes written since [`Writer::len`] was `start`.
     pub(super) fn since(&self, start: usize) -> &[u8] {
         &self.out[start..]
     }
 
-    /// Forgets what was written since [`Writer::len`] was `start`.
+    /// Discards the bytes written since [`Writer::len`] was `start`.
     pub(super) fn truncate(&mut self, start: usize) {
         self.out.truncate(start);
     }
 
-    /// How many bytes were written.
+    /// Returns the number of bytes written.
     pub fn len(&self) -> usize {
         self.out.len()
     }
@@ -129,7 +130,7 @@ impl Writer {
         self.out.is_empty()
     }
 
-    /// The key of something with a length, and the length: the bytes themselves follow elsewhere.
+    /// Writes the tag and length of a length-delimited field. The caller supplies the payload separately.
     pub fn announce(&mut self, number: u32, length: usize) {
         self.key(number, LENGTH);
         self.varint(length as u64);
@@ -148,20 +149,20 @@ impl Writer {
     }
 }
 
-/// The value of a field as it lies on the wire.
+/// A raw field value, by wire type.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Wire<'a> {
     /// Integers and booleans.
     Varint(u64),
     /// Floating-point numbers.
     Fixed64([u8; 8]),
-    /// Not used by any kind.
+    /// A fixed-width 32-bit value. No Kubernetes kind uses this wire type.
     Fixed32([u8; 4]),
-    /// Texts, bytes and messages.
+    /// Strings, bytes and messages.
     Bytes(&'a [u8]),
 }
 
-/// The bytes end early or are no fields.
+/// The input is truncated or is not valid protobuf.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("malformed protobuf")]
 pub struct Malformed;
@@ -173,12 +174,12 @@ pub struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    /// Reads this message.
+    /// Creates a reader for `message`.
     pub fn new(message: &'a [u8]) -> Self {
         Self { rest: message }
     }
 
-    /// The next field: its number and value.
+    /// Reads the next field's number and value, or returns `None` at the end.
     pub fn next_field(&mut self) -> Result<Option<(u32, Wire<'a>)>, Malformed> {
         if self.rest.is_empty() {
             return Ok(None);
@@ -200,13 +201,13 @@ impl<'a> Reader<'a> {
         if number == 0 { Err(Malformed) } else { Ok(Some((number, value))) }
     }
 
-    /// A number without a key, as packed lists have them.
+    /// Reads an untagged varint, as used in packed lists.
     pub fn varint(&mut self) -> Result<u64, Malformed> {
         let mut value = 0;
         for shift in (0..70).step_by(7) {
             let (byte, rest) = self.rest.split_first().ok_or(Malformed)?;
             self.rest = rest;
-            // The tenth byte has one bit left; more would be lost, and a longer one is no varint.
+            // The tenth byte can hold only one bit. Anything more overflows 64 bits.
             if shift == 63 && *byte > 1 {
                 return Err(Malformed);
             }
@@ -218,7 +219,7 @@ impl<'a> Reader<'a> {
         Err(Malformed)
     }
 
-    /// Whether everything was read.
+    /// Whether all input has been consumed.
     pub fn is_empty(&self) -> bool {
         self.rest.is_empty()
     }

@@ -1,14 +1,15 @@
-//! Bounds on the structure of an object of any kind, so that whatever is accepted can be read again at a known cost.
+//! Structural limits for objects of any kind. They ensure that an accepted object can be read back at a
+//! bounded cost.
 
 use serde_json::Value;
 
 use super::limits::{LIST_ITEMS_MAX, METADATA_DEPTH_MAX, OBJECT_DEPTH_MAX};
 
-/// `serde_json` reads the value under this key as another JSON document, with a new limit on nesting. An object with
-/// the key would read back as something else or not at all, and documents inside each other overflow the stack.
+/// `serde_json` parses the value under this key as a nested JSON document with a fresh depth limit. An object
+/// with this key would not round-trip, and nested documents could overflow the stack.
 const RESERVED_KEY: &str = "$serde_json::private::RawValue";
 
-/// Refuses a key that cannot be stored.
+/// Rejects a key that cannot be stored.
 pub(super) fn check_key(key: &str) -> Result<(), String> {
     if key == RESERVED_KEY || key == crate::json::NUMBER_KEY {
         Err(format!("the key {key:?} is reserved"))
@@ -17,7 +18,7 @@ pub(super) fn check_key(key: &str) -> Result<(), String> {
     }
 }
 
-/// Refuses an object that is too deep, has too many list items, or has a key that cannot be stored.
+/// Rejects an object that is too deep, has too many list items, or has a key that cannot be stored.
 pub(super) fn check(object: &Value, is_custom: bool) -> Result<(), String> {
     let mut items = 0;
     for (key, value) in object.as_object().into_iter().flatten() {

@@ -1,4 +1,4 @@
-//! Puts a table together, sharing equal anonymous types.
+//! Builds a schema table, deduplicating anonymous types.
 
 use std::collections::HashMap;
 
@@ -6,7 +6,7 @@ use super::shape::{Field, ListKind, NullElement, Shape, Type};
 use super::table::{Doc, Docs, Table, TypeId};
 use crate::GroupVersionKind;
 
-/// A table under construction.
+/// Builds a schema table.
 #[derive(Default)]
 pub(super) struct Builder {
     types: Vec<Type>,
@@ -15,7 +15,7 @@ pub(super) struct Builder {
 }
 
 impl Builder {
-    /// Reserves an id for a named object, whose fields come later.
+    /// Reserves an ID for a named object type whose fields are set later.
     pub(super) fn declare(&mut self, name: &str, doc: Doc, shape: Shape) -> TypeId {
         let id = self.push(Type { name: name.to_owned(), doc, shape, null_element: NullElement::Kept });
         self.names.insert(name.to_owned(), id);
@@ -27,7 +27,7 @@ impl Builder {
         self.element(shape, NullElement::Kept)
     }
 
-    /// Adds the anonymous type of the values of a map or the items of a list.
+    /// Adds an anonymous type for map values or list items.
     pub(super) fn element(&mut self, shape: Shape, null_element: NullElement) -> TypeId {
         self.push(Type { name: String::new(), doc: Doc::default(), shape, null_element })
     }
@@ -40,7 +40,7 @@ impl Builder {
         }
     }
 
-    /// Takes the fields of an object out; empty for other shapes.
+    /// Removes and returns an object's fields. Returns an empty list for other shapes.
     pub(super) fn take_fields(&mut self, id: TypeId) -> Vec<Field> {
         match &mut self.types[id.0 as usize].shape {
             Shape::Object { fields, .. } => std::mem::take(fields),
@@ -48,22 +48,21 @@ impl Builder {
         }
     }
 
-    /// Names a kind of this type.
+    /// Registers `id` as the type of a kind.
     pub(super) fn kind(&mut self, gvk: GroupVersionKind, id: TypeId) {
         self.kinds.push((gvk, id));
     }
 
-    /// A declared type.
+    /// Looks up a declared type by name.
     pub(super) fn named(&self, name: &str) -> Option<TypeId> {
         self.names.get(name).copied()
     }
 
-    /// How many types there are.
     pub(super) fn len(&self) -> usize {
         self.types.len()
     }
 
-    /// Copies a type and all it refers to from another table, without documentation.
+    /// Copies a type and all types it references from another table, omitting documentation.
     pub(super) fn import(&mut self, from: &Table, id: TypeId) -> TypeId {
         let source = from.get(id);
         if let Some(done) = self.named(&source.name).filter(|_| !source.name.is_empty()) {
@@ -90,7 +89,6 @@ impl Builder {
         new
     }
 
-    /// The finished table.
     pub(super) fn finish(self, docs: Docs, published: Option<Box<str>>) -> Table {
         Table::new(self.types, self.names, self.kinds.into_iter().collect(), docs, published)
     }
@@ -102,7 +100,7 @@ impl Builder {
     }
 }
 
-/// An object without fields yet.
+/// Returns an object shape with an empty field list.
 pub(super) fn object(preserve_unknown: bool, atomic: bool) -> Shape {
     Shape::Object { fields: Vec::new(), preserve_unknown, atomic }
 }
@@ -112,7 +110,7 @@ pub(super) fn string() -> Shape {
     Shape::String { format: None, enum_values: Vec::new() }
 }
 
-/// A list from the column that describes it: empty, `set`, or the map keys.
+/// Parses a list kind from the table file: empty (atomic), `set`, or the map keys.
 pub(super) fn list_kind(text: &str) -> ListKind {
     match text {
         "" => ListKind::Atomic,

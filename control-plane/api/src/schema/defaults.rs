@@ -1,7 +1,7 @@
 //! Static defaults.
 //!
-//! Fields that the reference implementation holds as embedded structs exist even when empty, so they are
-//! created here: their own fields may have defaults, and clients expect to see them (`resources: {}`).
+//! Non-pointer struct fields always exist in Go, so they are created here: their own fields may have
+//! defaults, and clients expect to see them (`resources: {}`).
 
 use serde_json::{Map, Value};
 
@@ -9,10 +9,10 @@ use super::check::is_zero;
 use super::shape::{Field, NullElement, Shape};
 use super::table::{Table, TypeId};
 
-/// Sets every static default that is missing, recursively. Applying it again changes nothing.
+/// Recursively applies static defaults to unset fields. Idempotent.
 ///
-/// Defaults that must be computed (a selector from labels, a pull policy from an image tag, requests from limits)
-/// are not here.
+/// Does not apply computed defaults, such as a selector from labels, a pull policy from an image tag, or
+/// requests from limits.
 pub fn apply_defaults(table: &Table, ty: TypeId, value: &mut Value) {
     fill(table, ty, None, value);
 }
@@ -46,7 +46,7 @@ fn fill_object(
     within: Option<TypeId>,
     map: &mut Map<String, Value>,
 ) {
-    // Decided on what was given, before any of it is written: rules look at their siblings.
+    // Compute all defaults before setting any, because rules depend on the original sibling values.
     let missing: Vec<(&Field, Value)> = fields
         .iter()
         .filter(|field| !field.rules.is_empty() || field.default.is_some() || embedded(table, field))
@@ -89,7 +89,7 @@ fn decide(
     }
 }
 
-/// Whether a sibling has one of these values, given or by its own default.
+/// Whether a sibling field's explicit or default value is one of `values`.
 fn matches(table: &Table, ty: TypeId, sibling: &str, values: &[String], map: &Map<String, Value>) -> bool {
     let given = text(map.get(sibling));
     let among = |value: &str| values.iter().any(|v| v == value);
@@ -109,7 +109,7 @@ fn text(value: Option<&Value>) -> String {
     }
 }
 
-/// A struct that is held by value and always written.
+/// Whether the field is a non-pointer struct that Go always serializes.
 fn embedded(table: &Table, field: &Field) -> bool {
     let named = !table.get(field.ty).name.is_empty();
     let object = matches!(table.get(field.ty).shape, Shape::Object { .. });

@@ -1,18 +1,22 @@
-//! Reads the committed table.
+//! Loads the built-in schema table from the checked-in data files.
 //!
-//! `data/table.txt` is UTF-8 text. The first line names the format. Then, columns separated by tabs and trailing
-//! empty columns left out:
+//! `data/table.txt` is UTF-8 text. The first line identifies the format. The other lines have tab-separated
+//! columns, with trailing empty columns omitted:
 //!
 //! | line | columns |
 //! |---|---|
 //! | type | name, shape, documentation, kinds (`group/version/Kind`, separated by spaces) |
 //! | field, begins with a tab | name, type, flags, documentation, protobuf numbers (dotted), merge key, Go type, default rules (JSON) |
 //!
-//! Shapes are `object`, `quantity`, `intorstring`, `time`, `microtime` and `any`, with `!` when atomic. Types are
-//! `@name`, `[kind]type` (kind: nothing, `set`, or map keys), `{}type`, `{!}type` when atomic, `string(A|B)` for
-//! enums, `bytes`, `int32`, `int64`, `number` and `boolean`. Flags are `p` pointer, `e` omitempty, `z` omitzero,
-//! `r` required, and of strategic merge `m` merge, `R` replace, `k` retain keys. They end in `+37` if the field exists
-//! since Kubernetes 1.37 in a type that is older.
+//! Shapes are `object`, `quantity`, `intorstring`, `time`, `microtime` and `any`, marked with `!` when
+//! atomic.
+//!
+//! Types are `@name`, `[kind]type` (where `kind` is empty, `set` or the map keys), `{}type`, `{!}type` when
+//! atomic, `string(A|B)` for enums, `bytes`, `int32`, `int64`, `number` and `boolean`.
+//!
+//! Flags are `p` (pointer), `e` (omitempty), `z` (omitzero) and `r` (required), plus the strategic merge
+//! flags `m` (merge), `R` (replace) and `k` (retain keys). A `+37` suffix means that Kubernetes 1.37 added
+//! the field to an existing type.
 //!
 //! `data/docs.zz` is a zlib stream of texts separated by NUL; documentation columns are indices into it.
 
@@ -31,7 +35,8 @@ const TABLE: &str = include_str!("data/table.txt");
 const DOCS: &[u8] = include_bytes!("data/docs.zz");
 const FORMAT: &str = "kontiki-schema 1";
 
-/// The built-in table with the fields of `version`. The data is compiled in and a test loads it, so it is well formed.
+/// Loads the built-in schema table for `version`. The data is assumed to be well formed, because it is
+/// embedded in the binary and covered by a test.
 pub(super) fn builtin(version: KubernetesVersion) -> Table {
     let lines = TABLE.strip_prefix(FORMAT).expect("the committed table has the format of this reader");
     let mut loader = Loader::default();
@@ -42,7 +47,8 @@ pub(super) fn builtin(version: KubernetesVersion) -> Table {
     for line in lines.lines().filter(|l| !l.is_empty()) {
         match (line.strip_prefix('\t'), &mut current) {
             (Some(field), Some((_, fields))) => {
-                // It is read in any case, so that anonymous types get the same ids at every version.
+                // Parse the field even if it is skipped, so that anonymous types get the same IDs in every
+                // version.
                 let read = loader.field(field);
                 if since(field).is_none_or(|minor| minor <= version.minor()) {
                     fields.push(read);
@@ -63,12 +69,12 @@ pub(super) fn builtin(version: KubernetesVersion) -> Table {
     loader.builder.finish(Docs::Packed(DOCS, OnceLock::new()), None)
 }
 
-/// The minor version that added the field of this line.
+/// Returns the Kubernetes minor version that introduced the field defined on `line`.
 fn since(line: &str) -> Option<u8> {
     line.split('\t').nth(2)?.split_once('+')?.1.parse().ok()
 }
 
-/// The texts of the packed documentation.
+/// Decompresses the descriptions.
 pub(super) fn unpack(bytes: &[u8]) -> Vec<String> {
     let mut text = String::new();
     let read = flate2::read::ZlibDecoder::new(bytes).read_to_string(&mut text);
@@ -171,7 +177,7 @@ impl Loader {
         }
     }
 
-    /// Rules with conditions, and the value of the one without.
+    /// Parses the conditional default rules and the unconditional default.
     fn rules(&self, text: &str) -> (Vec<DefaultRule>, Option<Value>) {
         if text.is_empty() {
             return (Vec::new(), None);

@@ -1,4 +1,4 @@
-//! JSON text to a tree, with what a tree cannot show: duplicate keys.
+//! Parses JSON into a tree while recording duplicate keys.
 
 use std::fmt;
 
@@ -9,21 +9,22 @@ use super::bounds::check_key;
 use super::limits::{DOCUMENT_OBJECTS_MAX, REPORTED_FIELDS_MAX};
 use super::path::Path;
 
-/// What a document holds, and what was odd about it.
+/// A parsed document and its duplicate keys.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Decoded {
-    /// The tree; of duplicate keys the last one wins.
+    /// The parsed value. For duplicate keys, the last one wins.
     pub value: Value,
-    /// Paths of duplicate keys, such as `spec.replicas`; bounded.
+    /// Paths of duplicate keys, such as `spec.replicas`. The number of entries is capped.
     pub duplicates: Vec<String>,
 }
 
-/// The text is not a JSON document that we accept: malformed, too large as a tree, or nested more than 128 levels deep.
+/// The JSON input is malformed, would be too large once parsed, or is nested more than 128 levels deep.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct ParseError(#[from] serde_json::Error);
 
-/// A document from outside, in any format. Decode this instead of a [`Value`], which has no bounds.
+/// An untrusted document in any serde format. Deserialize this instead of [`Value`], which enforces no
+/// limits.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Tree(pub Value);
 
@@ -37,7 +38,8 @@ impl<'de> Deserialize<'de> for Tree {
 
 /// Parses a JSON document.
 pub fn parse_json(bytes: &[u8]) -> Result<Decoded, ParseError> {
-    // Checking the whole text once is faster than checking each string. The parser says where it is not UTF-8.
+    // Validating UTF-8 once is faster than once per string. For invalid input, let the parser report the
+    // position.
     match std::str::from_utf8(bytes) {
         Ok(text) => parse(serde_json::Deserializer::from_str(text)),
         Err(_) => parse(serde_json::Deserializer::from_slice(bytes)),
@@ -58,7 +60,7 @@ fn parse<'de, R: serde_json::de::Read<'de>>(
 struct Node<'a> {
     path: &'a Path<'a>,
     duplicates: &'a mut Vec<String>,
-    /// How many objects with at least one key the document has so far.
+    /// Number of non-empty objects parsed so far.
     objects: &'a mut usize,
 }
 

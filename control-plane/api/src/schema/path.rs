@@ -1,4 +1,4 @@
-//! Where we are in a document: a list on the stack, turned into text only when there is something to report.
+//! Field paths as stack-allocated linked lists, formatted only when an error is reported.
 
 use std::fmt;
 
@@ -7,31 +7,31 @@ use std::fmt;
 pub(super) enum Path<'a> {
     /// The document itself.
     Root,
-    /// A field of the object that is at the parent.
+    /// A field of the parent object.
     Key(&'a Path<'a>, &'a str),
-    /// An entry of the map that is at the parent.
+    /// An entry of the parent map.
     Entry(&'a Path<'a>, &'a str),
-    /// An item of the list that is at the parent.
+    /// An item of the parent list.
     Index(&'a Path<'a>, usize),
 }
 
 impl<'a> Path<'a> {
-    /// A field below this.
+    /// Appends a field name.
     pub(super) fn key(&'a self, name: &'a str) -> Path<'a> {
         Path::Key(self, name)
     }
 
-    /// An entry of a map below this.
+    /// Appends a map key.
     pub(super) fn entry(&'a self, key: &'a str) -> Path<'a> {
         Path::Entry(self, key)
     }
 
-    /// An item below this.
+    /// Appends a list index.
     pub(super) fn index(&'a self, at: usize) -> Path<'a> {
         Path::Index(self, at)
     }
 
-    /// Only the fields, without indices and keys of maps: Go's decoder names places so.
+    /// Formats the path without list indexes and map keys, as Go's decoder does.
     pub(super) fn fields(&self) -> String {
         match self {
             Path::Root => String::new(),

@@ -1,11 +1,11 @@
-//! Scalars: what is accepted, how it is written, and what Go's decoder says otherwise.
+//! Validation and canonicalization of scalars, with the error messages of Go's decoder.
 
 use serde_json::Value;
 
 use super::shape::Format;
 use crate::quantity::Quantity;
 
-/// A kind of JSON value, as Go's decoder names it.
+/// Returns the name that Go's decoder uses for the value's JSON type.
 pub(super) fn json_kind(value: &Value) -> String {
     match value {
         Value::Null => "null".into(),
@@ -17,14 +17,14 @@ pub(super) fn json_kind(value: &Value) -> String {
     }
 }
 
-/// Checks an integer; numbers that do not fit are named with their text.
+/// Checks that `value` is an integer of this width. The error describes the value found.
 pub(super) fn integer(value: &Value, bits: u8) -> Result<(), String> {
     let Value::Number(number) = value else { return Err(json_kind(value)) };
     let fits = number.as_i64().is_some_and(|n| bits == 64 || i32::try_from(n).is_ok());
     if fits { Ok(()) } else { Err(format!("number {number}")) }
 }
 
-/// Puts a quantity into its canonical form; the error is the whole message.
+/// Canonicalizes a quantity, or returns a complete error message.
 pub(super) fn quantity(value: &mut Value) -> Result<(), String> {
     let text = match &*value {
         Value::String(text) => text.clone(),
@@ -39,7 +39,7 @@ pub(super) fn quantity(value: &mut Value) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks an integer or string; the error is the whole message.
+/// Validates an `IntOrString`, or returns a complete error message.
 pub(super) fn int_or_string(value: &Value) -> Result<(), String> {
     if value.is_string() {
         return Ok(());
@@ -47,7 +47,7 @@ pub(super) fn int_or_string(value: &Value) -> Result<(), String> {
     integer(value, 32).map_err(|found| format!("json: cannot unmarshal {found} into Go value of type int32"))
 }
 
-/// Puts base64 text into its canonical form, without the line breaks that programs make; the error is the whole message.
+/// Canonicalizes base64 and strips line breaks, or returns a complete error message.
 pub(super) fn base64(text: &mut String) -> Result<(), String> {
     use base64::{
         Engine as _,
@@ -67,7 +67,7 @@ pub(super) fn base64(text: &mut String) -> Result<(), String> {
     Ok(())
 }
 
-/// Puts a time into its canonical form, in UTC; the error is the whole message.
+/// Canonicalizes a timestamp to UTC, or returns a complete error message.
 pub(super) fn time(text: &mut String, format: &Format) -> Result<(), String> {
     let (layout, written) = match format {
         Format::Time => ("2006-01-02T15:04:05Z07:00", "%Y-%m-%dT%H:%M:%SZ"),
@@ -75,7 +75,7 @@ pub(super) fn time(text: &mut String, format: &Format) -> Result<(), String> {
         Format::Other(_) => return Ok(()),
     };
     let parsed = if looks_like_rfc3339(text) { text.parse::<jiff::Timestamp>().ok() } else { None };
-    // An offset can move the year 0 to the year -1, which RFC 3339 cannot write.
+    // Converting to UTC can turn year 0 into year -1, which RFC 3339 cannot represent.
     match parsed.filter(|at| jiff::tz::Offset::UTC.to_datetime(*at).year() >= 0) {
         Some(at) => {
             *text = at.strftime(written).to_string();
@@ -85,7 +85,7 @@ pub(super) fn time(text: &mut String, format: &Format) -> Result<(), String> {
     }
 }
 
-/// The parser accepts more of ISO 8601 than Go does.
+/// Checks the layout up front, because `jiff` accepts more ISO 8601 forms than Go does.
 fn looks_like_rfc3339(text: &str) -> bool {
     let bytes = text.as_bytes();
     bytes.len() >= 20

@@ -1,4 +1,4 @@
-//! What one type looks like.
+//! Type and field definitions in the schema table.
 
 use serde_json::Value;
 
@@ -7,40 +7,40 @@ use super::table::{Doc, TypeId};
 /// A named type (an object of the API) or an anonymous one (a list, a map, a scalar).
 #[derive(Clone, Debug)]
 pub struct Type {
-    /// Such as `io.k8s.api.core.v1.PodSpec`; empty for anonymous types.
+    /// The full name, such as `io.k8s.api.core.v1.PodSpec`. Empty for anonymous types.
     pub name: String,
-    /// Its documentation, by [`Table::doc`](super::Table::doc).
+    /// The description, resolved with [`Table::doc`](super::Table::doc).
     pub doc: Doc,
-    /// How it is built.
+    /// The type's structure.
     pub shape: Shape,
-    /// What becomes of a null of this type in a map or list. Fields say that themselves.
+    /// How a null is handled as a map value or list item. Struct fields have their own setting.
     pub null_element: NullElement,
 }
 
-/// What becomes of a null among the values of a map or the items of a list in a custom resource.
+/// How a null map value or list item in a custom resource is handled.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub enum NullElement {
-    /// It stays: the schema says `nullable`.
+    /// The null is kept, because the schema is `nullable`.
     #[default]
     Kept,
-    /// It is removed from a map. In a list it stays, and validation refuses it.
+    /// The null is removed from a map. In a list, it is kept and fails validation.
     Pruned,
-    /// It is replaced by this default.
+    /// The null is replaced by this default.
     Defaulted(Value),
 }
 
 impl Type {
-    /// `PodSpec`: the last segment of the name.
+    /// The last segment of the name, such as `PodSpec`.
     pub fn short_name(&self) -> &str {
         self.name.rsplit('.').next().unwrap_or("")
     }
 
-    /// Whether the reference implementation has a struct for it, so that its rules for nulls and zeros hold.
+    /// Whether this is an upstream Go type, so that Go's rules for nulls and zero values apply.
     pub fn is_native(&self) -> bool {
         self.name.starts_with("io.k8s.")
     }
 
-    /// `v1.PodSpec`: the last two segments, as Go's messages name it.
+    /// The name used in Go error messages, such as `v1.PodSpec`.
     pub fn go_name(&self) -> &str {
         match self.name.rmatch_indices('.').nth(1) {
             Some((at, _)) => &self.name[at + 1..],
@@ -49,23 +49,23 @@ impl Type {
     }
 }
 
-/// How a type is built.
+/// The structure of a type.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Shape {
     /// A struct.
     Object {
         /// Sorted by name.
         fields: Vec<Field>,
-        /// Unknown fields stay (`x-kubernetes-preserve-unknown-fields`).
+        /// Whether unknown fields are preserved (`x-kubernetes-preserve-unknown-fields`).
         preserve_unknown: bool,
-        /// Server-side apply replaces it as a whole.
+        /// Whether server-side apply replaces the object as a whole.
         atomic: bool,
     },
-    /// String keys to values of one type.
+    /// A map with string keys.
     Map {
         /// Type of the values.
         value: TypeId,
-        /// Server-side apply replaces it as a whole.
+        /// Whether server-side apply replaces the map as a whole.
         atomic: bool,
     },
     /// A list.
@@ -77,14 +77,14 @@ pub enum Shape {
     },
     /// A string.
     String {
-        /// Its format, if any.
+        /// The string format, if any.
         format: Option<Format>,
-        /// The only values allowed; empty when all are.
+        /// The allowed values, or empty to allow any.
         enum_values: Vec<String>,
     },
     /// An integer.
     Integer {
-        /// 32 or 64.
+        /// The width in bits: 32 or 64.
         bits: u8,
     },
     /// A floating-point number.
@@ -93,33 +93,33 @@ pub enum Shape {
     Boolean,
     /// An integer or a string (ports, percentages).
     IntOrString,
-    /// A resource quantity: a string, or a number that is read as one.
+    /// A resource quantity, written as a string or a number.
     Quantity,
-    /// Base64 text of bytes.
+    /// Base64-encoded bytes.
     Bytes,
-    /// Any JSON: RawExtension, FieldsV1, JSON and JSONSchemaPropsOr….
+    /// Arbitrary JSON, used for `RawExtension`, `FieldsV1`, `JSON` and the `JSONSchemaPropsOr*` types.
     Any,
 }
 
-/// Formats of strings that matter to decoding or validation.
+/// String formats that affect decoding or validation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Format {
     /// RFC 3339 with seconds (`metav1.Time`).
     Time,
     /// RFC 3339 with microseconds (`metav1.MicroTime`).
     MicroTime,
-    /// Any other, by name; used by custom resources.
+    /// Any other named format. Used by custom resources.
     Other(String),
 }
 
 /// How server-side apply identifies the items of a list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ListKind {
-    /// As a whole.
+    /// The list is treated as a single value.
     Atomic,
-    /// Scalars, by value.
+    /// Scalar items are identified by value.
     Set,
-    /// Objects, by the values of these keys.
+    /// Object items are identified by their key fields.
     Map {
         /// Names of the key fields.
         keys: Vec<String>,
@@ -131,37 +131,37 @@ pub enum ListKind {
 pub struct Field {
     /// JSON name.
     pub name: String,
-    /// Its type.
+    /// The field's type.
     pub ty: TypeId,
-    /// Its documentation, by [`Table::doc`](super::Table::doc).
+    /// The description, resolved with [`Table::doc`](super::Table::doc).
     pub doc: Doc,
-    /// Must be present (OpenAPI's sense).
+    /// Whether OpenAPI lists the field as required.
     pub required: bool,
-    /// May be null and stay null (custom resources only).
+    /// Whether null is allowed and preserved (custom resources only).
     pub nullable: bool,
-    /// Static default, whatever the other fields are.
+    /// The unconditional default.
     pub default: Option<Value>,
-    /// Defaults that depend on other fields or on where the type is used; the first that applies is taken,
-    /// before `default`.
+    /// Conditional defaults, which depend on other fields or on where the type is used. The first matching
+    /// rule wins and takes precedence over `default`.
     pub rules: Vec<DefaultRule>,
-    /// Strategic merge patch.
+    /// The field's strategic merge patch markers.
     pub patch: PatchStrategy,
-    /// How the reference implementation's struct holds it; decides what zero values mean.
+    /// The field's Go representation, which determines how zero values are handled.
     pub go: GoField,
-    /// Its place in the protobuf encoding: field numbers, from the message of this type inwards (embedded
-    /// structs are messages of their own). Empty when it has none.
+    /// The protobuf field number, preceded by those of enclosing embedded structs. Empty if the field is not
+    /// encoded.
     pub proto: Vec<u32>,
 }
 
-/// A default that depends on something.
+/// A conditional default.
 #[derive(Clone, Debug, PartialEq)]
 pub struct DefaultRule {
-    /// What the field becomes.
+    /// The default value.
     pub value: Value,
-    /// Applies when this sibling field has one of these values, given or by its own default. The empty string
-    /// stands for a field that was not given.
+    /// Applies if this sibling field's explicit or default value is in the list. The empty string matches an
+    /// unset field.
     pub when: Option<(String, Vec<String>)>,
-    /// Applies when the type is directly inside this one.
+    /// Applies if the field's struct is nested directly in this type.
     pub within: Option<TypeId>,
 }
 
@@ -172,21 +172,21 @@ pub struct PatchStrategy {
     pub merge: bool,
     /// Objects are replaced instead of merged.
     pub replace: bool,
-    /// `$retainKeys` is honoured.
+    /// `$retainKeys` is honored.
     pub retain_keys: bool,
     /// The key that identifies list items; `None` for lists of scalars.
     pub merge_key: Option<String>,
 }
 
-/// How the reference implementation's struct holds a field.
+/// A field's representation in the upstream Go struct.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GoField {
-    /// A pointer: zero is different from absent.
+    /// Whether the Go field is a pointer, which distinguishes the zero value from an absent value.
     pub pointer: bool,
-    /// Dropped from JSON when it is the zero value (a struct never is).
+    /// Whether the zero value is omitted from JSON (`omitempty`). Structs are never omitted.
     pub omit_empty: bool,
-    /// Like `omit_empty`, and a struct of zero values is dropped too.
+    /// Like `omit_empty`, but also omits a struct whose fields are all zero (`omitzero`).
     pub omit_zero: bool,
-    /// The named type of a scalar, such as `v1.PullPolicy`; empty for plain ones.
+    /// The scalar's named Go type, such as `v1.PullPolicy`. Empty for primitive types.
     pub named: String,
 }

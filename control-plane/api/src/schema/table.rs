@@ -1,4 +1,4 @@
-//! The table of types and how to find one.
+//! The schema table and its lookups.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{LazyLock, OnceLock};
@@ -6,34 +6,34 @@ use std::sync::{LazyLock, OnceLock};
 use super::shape::{Field, Shape, Type};
 use crate::{GroupVersionKind, KubernetesVersion};
 
-/// Fields of a type up to which one is found by a linear search; `PodSpec` has fewer.
+/// Maximum field count for which lookups use a linear search. `PodSpec` has fewer fields.
 const LINEAR_SEARCH_FIELDS_MAX: usize = 48;
 
-/// A type within one table.
+/// The index of a type in its table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TypeId(pub u32);
 
-/// A piece of documentation within one table; 0 is the empty one.
+/// The index of a description in its table. Index 0 is the empty description.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Doc(pub u32);
 
-/// All types of the built-in kinds, or those of one custom resource.
+/// The schema types for all built-in kinds, or for a single custom resource.
 #[derive(Debug)]
 pub struct Table {
     types: Vec<Type>,
     names: HashMap<String, TypeId>,
     kinds: BTreeMap<GroupVersionKind, TypeId>,
     docs: Docs,
-    /// The schema of a custom resource as its author wrote it; `None` for the built-in table.
+    /// The original CRD schema, or `None` for the built-in table.
     published: Option<Box<str>>,
 }
 
-/// Texts by number: given as such, or deflated until the first one is asked for.
+/// A table's descriptions, either plain or compressed until first use.
 #[derive(Debug)]
 pub(super) enum Docs {
-    /// In memory.
+    /// Uncompressed.
     Plain(Vec<String>),
-    /// Deflated and separated by NUL.
+    /// Deflate-compressed, NUL-separated descriptions.
     Packed(&'static [u8], OnceLock<Vec<String>>),
 }
 
@@ -44,7 +44,7 @@ impl Table {
         &TABLE
     }
 
-    /// The built-in table without the fields that came after `version`. A [`TypeId`] means the same in all of these tables.
+    /// The built-in table without fields added after `version`. [`TypeId`]s are the same for all versions.
     pub fn builtin_at(version: KubernetesVersion) -> &'static Self {
         static EMULATED: LazyLock<Table> = LazyLock::new(|| super::load::builtin(KubernetesVersion::OLDEST));
         if version == KubernetesVersion::NEWEST { Self::builtin() } else { &EMULATED }
@@ -60,22 +60,22 @@ impl Table {
         Self { types, names, kinds, docs, published }
     }
 
-    /// The type of a kind.
+    /// Looks up the type for a kind.
     pub fn kind(&self, gvk: &GroupVersionKind) -> Option<TypeId> {
         self.kinds.get(gvk).copied()
     }
 
-    /// The type of this name, such as `io.k8s.api.core.v1.PodSpec`.
+    /// Looks up a type by name, such as `io.k8s.api.core.v1.PodSpec`.
     pub fn by_name(&self, name: &str) -> Option<TypeId> {
         self.names.get(name).copied()
     }
 
-    /// The type of an id that came from this table.
+    /// Returns the type with the given ID, which must come from this table.
     pub fn get(&self, id: TypeId) -> &Type {
         &self.types[id.0 as usize]
     }
 
-    /// All kinds, in order of group, version, kind.
+    /// Returns all kinds, sorted by group, version and kind.
     pub fn kinds(&self) -> impl Iterator<Item = (&GroupVersionKind, TypeId)> {
         self.kinds.iter().map(|(gvk, id)| (gvk, *id))
     }
@@ -85,10 +85,12 @@ impl Table {
         (0..).map(TypeId).zip(&self.types)
     }
 
-    /// A field of an object type; `None` for other shapes.
+    /// Looks up a field by name. Returns `None` if the field does not exist or the type is not an object.
     pub fn field(&self, id: TypeId, name: &str) -> Option<&Field> {
         let Shape::Object { fields, .. } = &self.get(id).shape else { return None };
-        // Few names have the same length, so this compares fewer texts than a binary search. A schema may have thousands of fields.
+        // Search small types linearly. Few field names have the same length, so this needs fewer string
+        // comparisons than a binary search. Binary search is used for large schemas, which can have thousands
+        // of fields.
         if fields.len() <= LINEAR_SEARCH_FIELDS_MAX {
             return fields.iter().find(|field| {
                 field.name.len() == name.len()
@@ -100,7 +102,7 @@ impl Table {
         Some(&fields[at])
     }
 
-    /// The text of a piece of documentation.
+    /// Returns the text of a description.
     pub fn doc(&self, doc: Doc) -> &str {
         let texts = match &self.docs {
             Docs::Plain(texts) => texts,
@@ -109,13 +111,13 @@ impl Table {
         texts.get(doc.0 as usize).map_or("", String::as_str)
     }
 
-    /// Whether this is the table of a custom resource: nulls and zero values stay, and wrong types are a matter
-    /// of a [`Validator`](super::Validator) rather than of decoding.
+    /// Whether this table describes a custom resource. If so, decoding preserves nulls and zero values, and
+    /// leaves type errors to the [`Validator`](super::Validator).
     pub fn is_custom(&self) -> bool {
         self.published.is_some()
     }
 
-    /// The schema of a custom resource as its author wrote it: JSON.
+    /// Returns the original CRD schema as JSON, or `None` for the built-in table.
     pub fn published(&self) -> Option<&str> {
         self.published.as_deref()
     }

@@ -1,7 +1,8 @@
-//! The reads of secret data that a service makes on behalf of its caller (invariant C9).
+//! Audits secret data that a service reads on behalf of its caller (invariant C9).
 //!
-//! The URL of a service does not tell the audit policy what it reads. But a service must authorize every read, so the granted
-//! authorizations are collected here and audited like direct reads. A new service needs no code for that.
+//! The audit policy cannot tell from a service's URL which objects the service reads. However, services must
+//! authorize every read, so this module collects the successful authorizations and audits them like direct
+//! reads. New services are covered automatically.
 
 use std::cell::RefCell;
 
@@ -11,12 +12,12 @@ tokio::task_local! {
     static READS: RefCell<Vec<Attributes>>;
 }
 
-/// Runs a service, and returns the reads that were noted in its task.
+/// Runs a service and returns the Secret reads recorded in its task.
 pub async fn collect<T>(service: impl Future<Output = T>) -> (T, Vec<Attributes>) {
     READS.scope(RefCell::default(), async { (service.await, READS.with(RefCell::take)) }).await
 }
 
-/// Notes an authorized action, if it reads secret data.
+/// Records an authorized action if it reads secret data.
 pub fn note(what: Attributes) {
     if what.is_secret() && what.is_read_only() {
         _ = READS.try_with(|reads| add(&mut reads.borrow_mut(), what));
@@ -28,7 +29,7 @@ fn add(reads: &mut Vec<Attributes>, mut what: Attributes) {
         what.namespace.clear();
         what.name.clear();
     } else if reads.iter().any(|read| Attributes { namespace: String::new(), ..read.clone() } == what) {
-        // Readers of the past ask again, to learn whether a permission holds cluster-wide.
+        // Skip duplicates: history reads authorize again to check whether a permission is cluster-wide.
         return;
     }
     if !reads.contains(&what) {

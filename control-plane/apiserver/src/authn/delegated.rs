@@ -1,4 +1,4 @@
-//! Options of delegated authentication. Their names are those of kube-apiserver's flags.
+//! Delegated authentication options, named after the kube-apiserver flags.
 
 use std::path::PathBuf;
 
@@ -6,28 +6,28 @@ use serde::{Deserialize, Serialize};
 
 use crate::limits;
 
-/// A token webhook, and proxies that name the user in headers. By default there are none.
+/// Configuration of the token webhook and authenticating proxies. Both are disabled by default.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Options {
-    /// Kubeconfig of a webhook that gets a TokenReview for each token that the server does not know.
+    /// Kubeconfig of a webhook that receives a TokenReview for each token that the server does not recognize.
     pub token_webhook_config_file: Option<PathBuf>,
-    /// The version of these reviews: `v1beta1`, as upstream by default, or `v1`.
+    /// TokenReview API version: `v1beta1` (the default, as upstream) or `v1`.
     pub token_webhook_version: String,
-    /// Seconds for which the webhook's answers are cached; 120.
+    /// Seconds to cache webhook responses. Defaults to 120.
     pub token_webhook_cache_ttl_s: u64,
     /// CA certificates of authenticating proxies, in PEM.
     pub requestheader_client_ca_file: Option<PathBuf>,
-    /// Allowed common names in the proxies' client certificates; any when empty.
+    /// Allowed common names in the proxies' client certificates. An empty list allows any name.
     pub requestheader_allowed_names: Vec<String>,
-    /// Headers with the user's name, of which the first that is there counts; `X-Remote-User`.
+    /// Headers to check for the user name; the first one present is used. Defaults to `X-Remote-User`.
     pub requestheader_username_headers: Vec<String>,
-    /// The same for the user's UID; `X-Remote-Uid`.
+    /// Headers to check for the user's UID; the first one present is used. Defaults to `X-Remote-Uid`.
     pub requestheader_uid_headers: Vec<String>,
-    /// Headers with groups; `X-Remote-Group`.
+    /// Headers to check for groups. Defaults to `X-Remote-Group`.
     pub requestheader_group_headers: Vec<String>,
-    /// Prefixes of the headers with the user's extra attributes; `X-Remote-Extra-`.
+    /// Header prefixes for the user's extra attributes. Defaults to `X-Remote-Extra-`.
     pub requestheader_extra_headers_prefix: Vec<String>,
 }
 

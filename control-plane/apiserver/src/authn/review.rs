@@ -1,16 +1,16 @@
-//! `TokenReview` and `SelfSubjectReview`: questions about identities, answered and never stored.
+//! Handlers for `TokenReview` and `SelfSubjectReview`. Neither is persisted.
 
 use serde_json::{Value, json};
 
 use super::{Authenticator, Identity};
 
-/// The strings in a list that may be missing.
+/// Collects the strings of an optional JSON array.
 pub fn strings(list: Option<&Value>) -> Vec<String> {
     let items = list.and_then(Value::as_array).into_iter().flatten();
     items.filter_map(Value::as_str).map(str::to_owned).collect()
 }
 
-/// Answers a TokenReview.
+/// Evaluates a TokenReview and fills in its status.
 pub async fn token_review(authenticator: &Authenticator, mut body: Value) -> Value {
     let token = body.pointer("/spec/token").and_then(Value::as_str).unwrap_or_default().to_owned();
     let audiences = strings(body.pointer("/spec/audiences"));
@@ -22,7 +22,7 @@ pub async fn token_review(authenticator: &Authenticator, mut body: Value) -> Val
     body
 }
 
-/// Answers a SelfSubjectReview: `kubectl auth whoami`.
+/// Fills in the status of a SelfSubjectReview (`kubectl auth whoami`).
 pub fn self_subject_review(who: &Identity, mut body: Value) -> Value {
     body["metadata"] =
         json!({"creationTimestamp": jiff::Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string()});

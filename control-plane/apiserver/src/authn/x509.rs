@@ -1,13 +1,13 @@
 //! X.509 client certificate authentication.
 //!
-//! Users from client certificates: common name is the user, organizations are the groups.
+//! The subject's common name is the user name, and its organizations are the groups.
 
 use api::certificates::Subject;
 use registry::Caller;
 
 use super::Identity;
 
-/// The user of a certificate that TLS has already verified. `None` when it names nobody.
+/// Returns the user of a certificate already verified by TLS, or `None` if the common name is empty.
 pub fn identity(subject: &Subject) -> Option<Identity> {
     let (user, groups) = (subject.common_name.clone(), subject.organizations.clone());
     (!user.is_empty())

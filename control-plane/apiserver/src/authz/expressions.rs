@@ -1,6 +1,6 @@
-//! The authorizer of CEL expressions.
+//! The authorizer exposed to CEL expressions.
 //!
-//! Answers the expressions of admission policies that ask what somebody may do (`authorizer.group(..)..check(..)`).
+//! Evaluates authorization checks in admission policies (`authorizer.group(..)..check(..)`).
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use registry::{Caller, outbound::Authorization};
 use super::{Decision as Verdict, rbac};
 use crate::{authn::MASTERS, request::Attributes};
 
-/// Decides by roles. It does not hold the registry, which holds this.
+/// An RBAC-only authorizer. It holds no reference to the registry, because the registry owns it.
 pub struct ByRoles(pub(super) Arc<RwLock<rbac::Policy>>);
 
 impl Authorization for ByRoles {

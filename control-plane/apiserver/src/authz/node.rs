@@ -1,9 +1,10 @@
-//! The Node authorizer. A node may read and write itself, its pods, and what its pods refer to.
+//! The Node authorizer. Limits a node to its own Node object, its pods, and the objects those pods reference.
 //!
-//! Follows k8s.io/kubernetes plugin/pkg/auth/authorizer/node. References are looked up in the pods of the watch
-//! cache, so they are as fresh as the watch that told the node about the pod. Unlike upstream, a node may read all
-//! Nodes and EndpointSlices, because its agent is also the service proxy and the router between nodes; and what is
-//! refused here of the kinds it [`governs`] no role can grant.
+//! Follows k8s.io/kubernetes plugin/pkg/auth/authorizer/node. References come from the pods in the watch
+//! cache, so they are as fresh as the watch that delivered the pod to the node. There are two differences
+//! from upstream. A node may read all Nodes and EndpointSlices, because its agent is also the service proxy
+//! and routes traffic between nodes. And RBAC cannot grant a node more access to the resources that this
+//! authorizer [`governs`].
 
 use api::{GroupVersionResource, pointer::text, selector::FieldSelector};
 use registry::{Encoded, Registry};
@@ -14,7 +15,7 @@ use crate::{authn::token::bound, request::Attributes};
 
 const LEASE_NAMESPACE: &str = "kube-node-lease";
 
-/// Whether a kind is decided about here alone, so that no role can widen what a node reaches.
+/// Whether RBAC is skipped for a node's access to this resource, so that no role can widen that access.
 pub fn governs(what: &Attributes) -> bool {
     matches!(
         (what.group.as_str(), what.resource.as_str()),
@@ -28,7 +29,7 @@ pub fn governs(what: &Attributes) -> bool {
     )
 }
 
-/// Decides for the node `name`.
+/// Authorizes a request from the node `name`.
 pub(super) fn authorize(registry: &Registry, graph: &Graph, name: &str, what: &Attributes) -> Decision {
     if !what.is_resource() {
         let opens_tunnel = what.verb == "get" && what.path == crate::dialer::PATH;
@@ -65,7 +66,7 @@ fn verb_is(what: &Attributes, verbs: &str) -> bool {
     verbs.split(' ').any(|v| v == what.verb)
 }
 
-/// What every node may do, as a table of group, resources and verbs.
+/// The permissions of every node, as group, resource and verbs.
 const SHARED: &[(&str, &str, &str)] = &[
     ("", "services", "get list watch"),
     ("", "namespaces", "get list watch"),
@@ -107,8 +108,8 @@ fn shared(what: &Attributes) -> Decision {
     if found { allow() } else { refuse("") }
 }
 
-/// Every node needs the settings of cluster DNS, the CAs to trust, the list of revoked certificates, the owners of ports and hosts, and
-/// the nodes of the other clusters in a cluster set.
+/// Whether the request reads a ConfigMap that every node needs: cluster DNS settings, trusted CAs, revoked
+/// certificates, port and host claims, or the remote nodes of a cluster set.
 fn reads_node_settings(what: &Attributes) -> bool {
     use api::protected::{CLUSTER_CA, DNS, REMOTE_NODES, REVOCATIONS, TRAFFIC_CLAIMS};
     let rows = [DNS, CLUSTER_CA, REVOCATIONS, TRAFFIC_CLAIMS, REMOTE_NODES];
@@ -157,7 +158,7 @@ fn own_pods(registry: &Registry, name: &str, what: &Attributes) -> Decision {
     }
 }
 
-/// Whether a field selector finds only what belongs to the node.
+/// Whether a field selector requires `spec.nodeName` to equal `name`.
 fn selects_node(selector: &str, name: &str) -> bool {
     FieldSelector::parse(selector).is_ok_and(|selector| selector.required("spec.nodeName") == Some(name))
 }
@@ -169,7 +170,7 @@ fn own_attachment(registry: &Registry, name: &str, what: &Attributes) -> Decisio
     if node_of(registry, what).as_deref() == Some(name) { allow() } else { refuse(no_relationship(name)) }
 }
 
-/// Slices describe the devices of one node; what is created is looked at by NodeRestriction.
+/// Limits a node to its own ResourceSlices. NodeRestriction admission validates creates.
 fn own_slices(registry: &Registry, name: &str, what: &Attributes) -> Decision {
     if !what.subresource.is_empty() {
         return refuse("cannot authorize ResourceSlice subresources");
@@ -185,7 +186,7 @@ fn own_slices(registry: &Registry, name: &str, what: &Attributes) -> Decision {
     }
 }
 
-/// What is created is looked at by NodeRestriction.
+/// Limits a node to its own PodCertificateRequests. NodeRestriction admission validates creates.
 fn own_certificate_requests(registry: &Registry, name: &str, what: &Attributes) -> Decision {
     match (what.verb.as_str(), what.subresource.as_str()) {
         ("create", "") => allow(),
@@ -198,7 +199,8 @@ fn own_certificate_requests(registry: &Registry, name: &str, what: &Attributes) 
     }
 }
 
-/// A task grants access to backups, so a node can never write its spec.
+/// Authorizes a node's access to its own volume tasks. A node may never write a task's spec, because a task
+/// grants access to backups.
 fn own_volume_tasks(registry: &Registry, name: &str, what: &Attributes) -> Decision {
     let is_own = match (what.verb.as_str(), what.subresource.as_str()) {
         ("list" | "watch", "") => selects_node(&what.field_selector, name),
@@ -240,15 +242,15 @@ fn referenced(registry: &Registry, graph: &Graph, name: &str, what: &Attributes)
     if found { allow() } else { refuse(no_relationship(name)) }
 }
 
-/// Secrets that a storage driver needs on the node, in the source of a PersistentVolume.
+/// The CSI fields of a PersistentVolume that reference Secrets needed on the node.
 const IN_PERSISTENT_VOLUME: &[&str] = &["nodePublishSecretRef", "nodeStageSecretRef", "nodeExpandSecretRef"];
 
-/// Whether a driver needs the secret for a volume that a pod of the node has.
+/// Whether a CSI driver needs the Secret for a volume used by a pod on the node.
 fn of_volume(registry: &Registry, graph: &Graph, node: &str, what: &Attributes) -> bool {
     let Some(volumes) = registry.cached(&GroupVersionResource::new("", "v1", "persistentvolumes")) else {
         return false;
     };
-    // Most volumes name no secret at all. Only those that have its name somewhere are worth decoding.
+    // Most volumes reference no Secret, so decode only those whose JSON contains the name.
     let has_name = |volume: &Encoded| {
         let json = volume.json.bytes();
         let text = std::str::from_utf8(&json).unwrap_or_default();
@@ -282,8 +284,9 @@ fn claim(registry: &Registry, graph: &Graph, name: &str, what: &Attributes) -> D
     if found { allow() } else { refuse(no_relationship(name)) }
 }
 
-/// A node reads the volumes of its pods. It also reads and marks its own local volumes (NodeRestriction limits the patch), and may learn
-/// that a volume does not exist, which it verifies before it erases data.
+/// Authorizes a node's access to PersistentVolumes. A node may read the volumes that its pods use, and may
+/// read and patch its own local volumes (NodeRestriction limits the patch). It may also get a nonexistent
+/// volume, to confirm the deletion before erasing data.
 fn volume(registry: &Registry, graph: &Graph, name: &str, what: &Attributes) -> Decision {
     let is_get = what.verb == "get";
     let is_served = is_get || what.verb == "patch" && what.subresource.is_empty();
@@ -340,7 +343,7 @@ mod tests {
             ("spec.nodeName=n1", true),
             ("a=b,spec.nodeName==n1", true),
             ("spec.nodeName!=n1", false),
-            // One term, whose value has a comma.
+            // The comma is escaped, so this is a single term.
             (r"metadata.name!=x\,spec.nodeName=n1", false),
         ];
         for (selector, expect) in table {

@@ -1,8 +1,9 @@
 //! The references from pods to other objects, for the Node authorizer.
 //!
-//! A node lists and watches each ConfigMap and Secret of its pods, and every RBAC change reauthorizes those watches. Parsing pods
-//! for each decision would dominate its cost, so references are cached. The watch cache remains the source of truth: an entry counts
-//! only for a pod that is on the node now, at the revision from which the entry was read.
+//! A node lists and watches each ConfigMap and Secret that its pods use, and every RBAC change reauthorizes
+//! those watches. Parsing pods would dominate the cost of each decision, so their references are cached. The
+//! watch cache remains the source of truth: an entry is valid only while the pod is on the node and its
+//! revision matches the entry's.
 
 use std::{
     cmp::Reverse,
@@ -29,11 +30,11 @@ static FIELDS: LazyLock<Selection> = LazyLock::new(|| {
     Selection::only(paths.map(|path| path.split('.')))
 });
 
-/// The references of pods by UID, filled on demand.
+/// A lazily populated cache of the objects that each pod references, keyed by pod UID.
 #[derive(Default)]
 pub(super) struct Graph(RwLock<HashMap<Box<str>, Edges>>);
 
-/// The objects that one revision of a pod references, as resource and name.
+/// The objects that a pod references at a given revision, as (resource, name) pairs.
 struct Edges {
     revision: i64,
     targets: Box<[(&'static str, Box<str>)]>,
@@ -84,7 +85,7 @@ impl Graph {
         })
     }
 
-    /// Drops the entries of deleted pods once there are enough to pay for a pass over all pods.
+    /// Removes entries for deleted pods once enough have accumulated to amortize a scan of all pods.
     fn prune<'a>(&self, pods: usize, uids: impl FnOnce() -> HashSet<&'a str>) {
         let entries = self.0.read().len();
         if entries > pods + pods / 4 + limits::NODE_GRAPH_SLACK_PODS {
@@ -101,7 +102,7 @@ impl Edges {
         let pod: Value = FIELDS.parse(json).or_else(|| serde_json::from_str(json).ok()).unwrap_or_default();
         let ephemeral: Vec<String> = references::ephemeral_claims(&pod).collect();
         let mut targets: BTreeSet<(&'static str, &str)> = BTreeSet::new();
-        // A node writes its mirror pods, so their specs must not grant it access.
+        // Nodes create their own mirror pods, so references in a mirror pod must not grant access.
         if !references::is_mirror(&pod) {
             targets.extend(references::of(&pod).into_iter().map(|target| (target.resource, target.name)));
             targets.extend(ephemeral.iter().map(|claim| ("persistentvolumeclaims", claim.as_str())));

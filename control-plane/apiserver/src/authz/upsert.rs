@@ -1,12 +1,12 @@
-//! Writes that create when there is nothing to change: server-side apply, and replacing kinds that may be created
-//! so. Who may only change things must not create them this way.
+//! Authorization for writes that can create a missing object: server-side apply, and updates of kinds that
+//! allow create-on-update. Permission to update or patch must not be enough to create.
 
 use api::{Reason, Status, objects::Target};
 
 use super::Authorizer;
 use crate::{authn::Identity, request::Attributes};
 
-/// Refuses unless the object exists or the caller may create it.
+/// Fails unless the object exists or the caller may create it.
 pub async fn check(authorizer: &Authorizer, who: &Identity, target: &Target) -> Result<(), Status> {
     if !target.subresource.is_empty() {
         return Ok(());

@@ -1,8 +1,8 @@
-//! Requests that end at a node agent or a pod: logs, exec, attach, port-forward, proxy.
+//! Requests forwarded to a node agent or a pod: logs, exec, attach, port-forward and proxy.
 //!
-//! The server authorizes, finds the node and the container, and then passes bytes through. What is spoken inside an
-//! upgraded connection (WebSocket `v5.channel.k8s.io`, SPDY/3.1, SPDY tunnelled in WebSocket) is between client
-//! and agent; to the server it is an opaque tunnel.
+//! The server authorizes the request, resolves the node and container, and then relays bytes. The protocol
+//! inside an upgraded connection (WebSocket `v5.channel.k8s.io`, SPDY/3.1, or SPDY tunneled over WebSocket)
+//! is opaque to the server.
 
 mod admission;
 pub mod container;
@@ -21,7 +21,7 @@ use tonic::body::Body as RequestBody;
 use self::node::NodeClient;
 use crate::{authz::Authorizer, context::Context, reply::Reply, request::Attributes};
 
-/// Whether a request ends here.
+/// Whether this module handles the request.
 pub fn handles(what: &Attributes) -> bool {
     matches!(
         (what.group.as_str(), what.resource.as_str(), what.subresource.as_str()),
@@ -30,7 +30,7 @@ pub fn handles(what: &Attributes) -> bool {
     )
 }
 
-/// Connects.
+/// Routes a request to the handler for its subresource.
 pub async fn dispatch(
     nodes: &NodeClient,
     authorizer: &Authorizer,
@@ -46,7 +46,7 @@ pub async fn dispatch(
             pod::stream(nodes, context, request).await
         }
         ("pods" | "services", "proxy") => {
-            // Opening a connection to an application is a read when it is asked for by GET, as upstream has it.
+            // As upstream, an upgrade to an application counts as a read if it uses GET.
             if context.what.verb != "get" && tunnel::is_upgrade(request.headers()) {
                 require_create(authorizer, context).await?;
             }
@@ -57,7 +57,7 @@ pub async fn dispatch(
             }
         }
         ("nodes", "proxy") => {
-            // Metrics are read; commands need a connection.
+            // Plain requests, such as for metrics, are reads. An upgrade can run commands.
             if tunnel::is_upgrade(request.headers()) {
                 require_create(authorizer, context).await?;
             }
@@ -68,7 +68,8 @@ pub async fn dispatch(
     }
 }
 
-/// A WebSocket opens with GET, yet running a command is no read: whatever the method, the right to create is needed.
+/// Requires the `create` verb regardless of the HTTP method: a WebSocket opens with GET, but running a
+/// command is not a read.
 async fn require_create(authorizer: &Authorizer, context: &Context) -> Result<(), Status> {
     let mut what = context.what.clone();
     what.verb = "create".into();

@@ -1,4 +1,5 @@
-//! `/healthz`, `/livez`, `/readyz`: open to everybody, like `/version`. `/metrics/slis` has the same for collectors.
+//! The health endpoints `/healthz`, `/livez` and `/readyz`, which need no authentication. `/metrics/slis`
+//! exposes the same checks as metrics.
 
 use std::{sync::atomic::Ordering, time::Duration};
 
@@ -13,14 +14,14 @@ use crate::{
     request::Attributes,
 };
 
-/// Replaces the reason of a failed check.
+/// Placeholder shown instead of the reason for a failed check.
 const WITHHELD: &str = "reason withheld";
 
 /// How long a readiness check may take before it counts as failed.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The steps of kube-apiserver's start, by which probes ask for a check or exclude it. Our start has one step for all of them: it has ended
-/// when the access rules and the custom resource definitions are known.
+/// The names of kube-apiserver's startup checks, which probes may request or exclude. In Kontiki, all of
+/// these checks pass once the RBAC policy and the CustomResourceDefinitions are loaded.
 const START_CHECKS: [&str; 19] = [
     "poststarthook/start-apiserver-admission-initializer",
     "poststarthook/generic-apiserver-start-informers",
@@ -43,12 +44,12 @@ const START_CHECKS: [&str; 19] = [
     "poststarthook/apiservice-openapi-controller",
 ];
 
-/// Answers for all checks of an endpoint, or for one.
+/// Serves all checks of a health endpoint, or a single named check.
 pub async fn serve(server: &Readiness, context: &Context) -> Response {
     let path = context.what.path.trim_end_matches('/').trim_start_matches('/');
     let (endpoint, single) = path.split_once('/').unwrap_or((path, ""));
     let verbose = context.query.get("verbose").is_some();
-    // Liveness probes have a second to get their answer, and must not wait for the store.
+    // Liveness probes time out after one second, so they must not wait for the store.
     if endpoint == "livez" && matches!(single, "" | "ping") && !verbose {
         return alive(jiff::Timestamp::now());
     }
@@ -59,7 +60,7 @@ pub async fn serve(server: &Readiness, context: &Context) -> Response {
             return reply::text(404, "404 page not found\n");
         }
     } else if endpoint == "livez" {
-        // A restart mends none of the checks, so one that fails is left out: the process is alive.
+        // A restart would fix none of these checks, so omit failures: the process is alive.
         checks.retain(|(_, ok)| *ok);
     }
     let excluded: Vec<&str> = context.query.all("exclude").collect();
@@ -70,7 +71,8 @@ pub async fn serve(server: &Readiness, context: &Context) -> Response {
     verdict(endpoint, checks.iter().map(|(name, ok)| (*name, (!ok).then_some(WITHHELD))).collect())
 }
 
-/// `kontiki doctor` compares clocks by the `Date` header. The one that hyper caches stands still after the clock is set back.
+/// Returns `ok` with a `Date` header, which `kontiki doctor` uses to compare clocks. The header is set
+/// explicitly because hyper's cached date stops updating after the system clock is set back.
 fn alive(now: jiff::Timestamp) -> Response {
     let mut response = reply::text(200, "ok");
     if let Ok(date) = http::HeaderValue::try_from(now.strftime("%a, %d %b %Y %H:%M:%S GMT").to_string()) {
@@ -79,7 +81,7 @@ fn alive(now: jiff::Timestamp) -> Response {
     response
 }
 
-/// Each check has a name and, if it failed, a reason.
+/// Renders a verbose health report from check names and failure reasons.
 fn verdict(endpoint: &str, checks: Vec<(&str, Option<&str>)>) -> Response {
     let failed = checks.iter().any(|(_, failure)| failure.is_some());
     let line = |(name, failure): &(&str, Option<&str>)| match failure {
@@ -93,7 +95,8 @@ fn verdict(endpoint: &str, checks: Vec<(&str, Option<&str>)>) -> Response {
     }
 }
 
-/// `/healthz/plugins`, or one check below it. It needs no credentials, so only users who may get `/metrics` see reasons.
+/// Serves `/healthz/plugins` or a single plugin check. It needs no credentials, so failure reasons are shown
+/// only to users who may get `/metrics`.
 pub async fn plugins(handler: &Handler, context: &Context, single: &str) -> Response {
     let metrics = Attributes::of_path(&http::Method::GET, "/metrics");
     let shows_reasons = !context.who.is_anonymous()
@@ -112,7 +115,8 @@ pub async fn plugins(handler: &Handler, context: &Context, single: &str) -> Resp
     verdict("plugins", checks.collect())
 }
 
-/// The results of all checks as upstream's gauge. They are run for this, so they are never old.
+/// Serves upstream's `kubernetes_healthcheck` gauge. The checks run on each request, so the results are never
+/// stale.
 pub async fn indicators(server: &Readiness) -> Response {
     let (health, life, readiness) =
         tokio::join!(checks(server, "healthz"), checks(server, "livez"), checks(server, "readyz"));
@@ -128,7 +132,8 @@ pub async fn indicators(server: &Readiness) -> Response {
 
 /// Runs the checks of an endpoint.
 async fn checks(server: &Readiness, endpoint: &str) -> Vec<(&'static str, bool)> {
-    // The log is written by the threads that serve, so whoever answers is not blocked by it.
+    // The serving threads write the log themselves, so reaching this point proves that logging is not
+    // blocked.
     let mut checks = vec![("ping", true), ("log", true)];
     let store = !server.registry.readiness().is_stale
         && matches!(tokio::time::timeout(CHECK_TIMEOUT, server.registry.ready()).await, Ok(Ok(())));
@@ -141,7 +146,8 @@ async fn checks(server: &Readiness, endpoint: &str) -> Vec<(&'static str, bool)>
     }
     if endpoint == "readyz" {
         checks.extend([("etcd-readiness", store), ("informer-sync", started)]);
-        // Only readiness fails: a restart frees no space, and requests are still served.
+        // A full store fails readiness but not liveness: a restart would free no space, and requests are
+        // still served.
         checks.push(("store-space", !server.registry.is_store_full()));
         checks.push(("shutdown", !server.closing.is_cancelled()));
         let shared = server.shared_port.as_ref();

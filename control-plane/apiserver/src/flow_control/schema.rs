@@ -1,4 +1,4 @@
-//! The `spec` of a FlowSchema: which requests it matches, and to which flow each belongs.
+//! The FlowSchema `spec`, which matches requests and assigns each to a flow.
 
 use registry::Caller;
 use serde::Deserialize;
@@ -70,7 +70,7 @@ struct PathRule {
 }
 
 impl Schema {
-    /// Whether one of its rules matches both the caller and the request.
+    /// Whether any rule matches both the caller and the request.
     pub(super) fn matches(&self, who: &Caller, what: &Attributes) -> bool {
         self.rules.iter().any(|rule| {
             rule.subjects.iter().any(|subject| subject.matches(who))
@@ -81,10 +81,11 @@ impl Schema {
         })
     }
 
-    /// What tells the flow of a request from the others of this schema.
+    /// Returns the flow distinguisher of a request.
     pub(super) fn distinguisher<'a>(&self, who: &'a Caller, what: &'a Attributes) -> &'a str {
         match self.distinguisher_method {
-            // Unlike upstream, where a tenant gains a flow with each service account that it creates.
+            // Distinguish flows by tenant. Kubernetes uses the user name, which lets a tenant gain an
+            // additional flow for each service account that it creates.
             Some(Distinguisher::ByUser) => api::identity::tenant_of(&who.user),
             Some(Distinguisher::ByNamespace) => &what.namespace,
             None => "",
@@ -129,7 +130,8 @@ impl ResourceRule {
 }
 
 impl PathRule {
-    /// A path also matches all below it, with or without `/*` at its end.
+    /// Whether the rule matches. A path pattern also matches all its subpaths, with or without a trailing
+    /// `/*`.
     fn matches(&self, what: &Attributes) -> bool {
         let is_below = |pattern: &str| {
             let parent = pattern.trim_end_matches('*').trim_end_matches('/');

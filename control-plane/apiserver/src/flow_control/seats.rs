@@ -1,15 +1,16 @@
 //! Work estimation.
 //!
-//! How many seats a request takes: one, and more for a list, which keeps the server busy for longer.
+//! A request takes one seat. A list can take more, because it keeps the server busy for longer.
 //!
-//! Writes take no further seats for the watchers that hear of them, as they do upstream: here an event is encoded once for all of them.
+//! Unlike upstream, writes take no extra seats for the watchers they notify, because each event is encoded
+//! only once.
 
 use api::selector::FieldSelector;
 use registry::Registry;
 
 use crate::{limits, request::Attributes};
 
-/// The seats of a request, before the limit of its priority level.
+/// Estimates the seats of a request, before the priority level's per-request limit is applied.
 pub(super) fn estimate(registry: &Registry, what: &Attributes) -> usize {
     if what.verb != "list" || !what.name.is_empty() {
         return 1;
@@ -23,7 +24,7 @@ pub(super) fn estimate(registry: &Registry, what: &Attributes) -> usize {
     of_list(cached.in_namespace(&what.namespace).map(|object| object.json.len()))
 }
 
-/// For objects of these sizes. Only as many are looked at as can change the answer.
+/// Returns the seats for a list of objects with these sizes in bytes. Stops iterating at the maximum.
 fn of_list(sizes: impl Iterator<Item = usize>) -> usize {
     let mut bytes = 0;
     for size in sizes {

@@ -1,4 +1,4 @@
-//! Discovery in one message: what `/api` and `/apis` say over REST.
+//! gRPC discovery: the contents of `/api` and `/apis` in one message.
 
 use api::{
     GroupVersionResource, Status,
@@ -12,16 +12,16 @@ use serde_json::Value;
 use super::Call;
 use crate::{aggregation, discovery::groups, request::Attributes};
 
-/// The non-resource URL as which the call is authorized and audited.
+/// The non-resource URL used to authorize and audit the call.
 pub const PATH: &str = "/apis";
 
-/// Everything that is served, or only its tag if the client has it already.
+/// Returns all served resources, or only the tag if the client's copy is current.
 pub async fn discover(call: &Call, request: wire::DiscoverRequest) -> Result<wire::DiscoverResponse, Status> {
     let what = Attributes::of_path(&Method::GET, PATH);
     let action = async {
         aggregation::catch_up(&call.handler.aggregator).await;
         let discovery = collect(call);
-        // Whoever finds a custom resource here must find its definition established.
+        // A client that discovers a custom resource must also see its CRD as `Established`.
         call.handler.registry.definitions_settled().await;
         Ok(discovery)
     };
@@ -69,7 +69,8 @@ fn own(row: &Resource) -> ApiResource {
     resource
 }
 
-/// The resources of an `APIResourceList`. `None` if it is something else: that must not pass for an empty group.
+/// Converts an `APIResourceList`. Returns `None` for any other document, so that it is not mistaken for an
+/// empty group.
 fn aggregated(list: &Value, group: &str, version: &str) -> Option<Vec<ApiResource>> {
     let entries = match &list["resources"] {
         Value::Array(entries) => entries.as_slice(),

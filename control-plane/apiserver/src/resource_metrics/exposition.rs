@@ -1,30 +1,31 @@
-//! Reads `/metrics/resource` of a node agent, ours or a kubelet: lines such as `name{container="c",namespace="n",pod="p"} 1.5 1700000000000`.
+//! Parses `/metrics/resource` from a node agent or kubelet: lines such as
+//! `name{container="c",namespace="n",pod="p"} 1.5 1700000000000`.
 
 use std::collections::{BTreeMap, HashMap};
 
-/// What something has used until a moment.
+/// One usage measurement of a node or container.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct Point {
-    /// The moment, in milliseconds since 1970 by the clock of the node.
+    /// The measurement time in Unix milliseconds, by the node's clock.
     pub(super) at_ms: i64,
-    /// When it started; 0 for nodes.
+    /// The container's start time in Unix milliseconds, or 0 for nodes.
     pub(super) started_ms: i64,
-    /// CPU time since then.
+    /// Cumulative CPU time.
     pub(super) cpu_seconds: f64,
-    /// Memory that cannot be taken back.
+    /// The memory working set.
     pub(super) memory_bytes: f64,
 }
 
-/// Everything that a node says.
+/// The result of one scrape of a node.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Sample {
-    /// All of it together.
+    /// The usage of the whole node.
     pub(super) node: Point,
-    /// Containers by namespace and name of their pod.
+    /// Container usage, keyed by pod namespace and name, then by container name.
     pub(super) pods: HashMap<(String, String), BTreeMap<String, Point>>,
 }
 
-/// Reads a whole answer. What it does not know, it skips.
+/// Parses a scrape response, skipping unknown lines.
 pub(super) fn parse(text: &str) -> Sample {
     let mut sample = Sample::default();
     for line in text.lines().filter(|line| !line.starts_with('#')) {
@@ -40,7 +41,7 @@ pub(super) fn parse(text: &str) -> Sample {
         }
     }
     for containers in sample.pods.values_mut() {
-        // One that has ended has no memory.
+        // Drop terminated containers, which report no memory.
         containers.retain(|_, point| point.memory_bytes > 0.0);
     }
     sample
@@ -55,7 +56,7 @@ fn fill(point: &mut Point, name: &str, number: f64, at_ms: i64) {
     }
 }
 
-/// Name, labels, number and time of a line.
+/// Splits a line into metric name, labels, value and timestamp.
 fn split(line: &str) -> Option<(&str, &str, f64, i64)> {
     let (series, rest) = line.rsplit_once('}').or_else(|| line.split_once(' '))?;
     let (name, labels) = series.split_once('{').unwrap_or((series, ""));
@@ -65,7 +66,8 @@ fn split(line: &str) -> Option<(&str, &str, f64, i64)> {
     Some((name, labels, number, at_ms))
 }
 
-/// The value of a label. Names of namespaces, pods and containers have neither quotes nor commas in them.
+/// Returns the value of a label. No unescaping is needed: namespace, pod and container names contain no
+/// quotes or commas.
 fn label<'a>(labels: &'a str, wanted: &str) -> Option<&'a str> {
     let pairs = labels.split(',').filter_map(|pair| pair.split_once('='));
     pairs.into_iter().find(|(key, _)| key.trim() == wanted).map(|(_, value)| value.trim().trim_matches('"'))

@@ -1,7 +1,7 @@
 //! Reads the rest of a rejected request's body before the response is sent.
 //!
-//! Dropping an unfinished HTTP/2 body resets its stream with `NO_ERROR`. RFC 9113, section 8.1 allows that, but curl 7.88 then
-//! reports a framing error instead of the response.
+//! Dropping an unfinished HTTP/2 body resets its stream with `NO_ERROR`. RFC 9113, section 8.1 allows that,
+//! but curl 7.88 then reports a framing error instead of the response.
 
 use std::{
     pin::Pin,

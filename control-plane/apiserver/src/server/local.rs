@@ -1,4 +1,4 @@
-//! The in-memory channel: the same HTTP/2 service as on the network, over a pipe, with an identity of its own.
+//! The in-memory channel: the same HTTP/2 service as on the network, over a pipe and with a fixed identity.
 
 use std::{future::ready, io, sync::Weak};
 
@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{authn::Identity, lifecycle::STOPPED, limits};
 
-/// A channel that connects, when first used, to `chain` as `who`. It does not keep a stopped server in memory.
+/// Returns a channel that lazily connects to `chain` as `who`. It does not keep a stopped server in memory.
 pub fn channel(chain: Weak<HandlerChain>, who: Identity) -> Channel {
     let connect = tower::service_fn(move |_| {
         let Some(chain) = chain.upgrade().filter(|chain| !chain.lifecycle.closed.is_cancelled()) else {

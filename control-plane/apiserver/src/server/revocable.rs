@@ -1,4 +1,5 @@
-//! A connection that breaks when its client certificate is revoked. Watches, logs and upgraded connections all end with it.
+//! A stream that fails when its client certificate is revoked, which ends all watches, log streams and
+//! upgraded connections on it.
 
 use std::{
     io::{self, IoSlice},
@@ -9,20 +10,21 @@ use std::{
 use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// A stream on which reads and writes fail once a future has ended.
+/// A stream whose reads and writes fail once a given future completes.
 pub struct Revocable<S> {
     stream: S,
-    /// `None` once it has ended.
+    /// The revocation signal, or `None` once it has completed.
     revoked: Option<BoxFuture<'static, ()>>,
 }
 
 impl<S: Unpin> Revocable<S> {
-    /// Passes bytes through until `revoked` ends.
+    /// Wraps a stream that stays usable until `revoked` completes.
     pub fn new(stream: S, revoked: BoxFuture<'static, ()>) -> Self {
         Self { stream, revoked: Some(revoked) }
     }
 
-    /// Writes ask too: HTTP/1.1 does not always read while it sends an answer.
+    /// Returns the stream, or an error if the client certificate has been revoked. This is called for writes
+    /// as well as reads, because an HTTP/1.1 server does not always read while it sends a response.
     fn checked(&mut self, context: &mut Context<'_>) -> io::Result<Pin<&mut S>> {
         if self.revoked.as_mut().is_some_and(|revoked| revoked.as_mut().poll(context).is_pending()) {
             return Ok(Pin::new(&mut self.stream));

@@ -26,11 +26,12 @@ use crate::{
 
 /// The REST and gRPC API as a [`tower::Service`], created by [`Handle::service`](super::Handle::service).
 ///
-/// Pass it to axum's `Router::fallback_service` or `Router::nest_service`, or to tonic's `Server::add_service`. Requests are
-/// authenticated by bearer token, and then authorized, admitted and audited as on the server's own port. The application is
-/// responsible for TLS and connection limits.
+/// Pass it to axum's `Router::fallback_service` or `Router::nest_service`, or to tonic's
+/// `Server::add_service`. Requests are authenticated by bearer token, and then authorized, admitted and
+/// audited as on the server's own port. The application is responsible for TLS and connection limits.
 ///
-/// The audit log takes the client's address from a [`SocketAddr`] or a [`TcpConnectInfo`] in the request's extensions.
+/// The audit log takes the client's address from a [`SocketAddr`] or a [`TcpConnectInfo`] in the request's
+/// extensions.
 ///
 /// When the server stops, open responses end and new requests fail with 503 or `UNAVAILABLE`.
 #[derive(Clone)]
@@ -102,7 +103,8 @@ fn until_closed(
     response.map(|body| Body::new(UntilClosed { body, closed: Box::pin(closed), _in_flight: in_flight }))
 }
 
-/// A response body that fails once the server has stopped, because the server cannot close the application's connection.
+/// A response body that fails once the server has stopped. The embedding application owns the connection, so
+/// the server cannot end the response by closing it.
 struct UntilClosed {
     body: reply::Body,
     closed: Pin<Box<WaitForCancellationFutureOwned>>,

@@ -11,11 +11,12 @@ use rustls::{
 use rustls_pki_types::ServerName;
 use x509_parser::extensions::GeneralName;
 
-/// The serving certificates. The cluster's takes precedence, because nodes, pods and other servers trust only the cluster CA.
+/// The serving certificates. The cluster certificate takes precedence, because nodes, pods and other servers
+/// trust only the cluster CA.
 #[derive(Debug)]
 pub(super) struct Certificates {
     pub(super) cluster: Arc<CertifiedKey>,
-    /// The embedding application's certificate, which is kept when the cluster's is reloaded.
+    /// The embedding application's certificate. It is retained when the cluster certificate is reloaded.
     pub(super) custom: Arc<ArcSwapOption<CertifiedKey>>,
 }
 

@@ -1,5 +1,5 @@
-//! Tables: the rows `kubectl get` prints. Which columns a kind has is data; what stands in a cell is a function of
-//! the object and the time. Columns and wording are those of k8s.io/kubernetes pkg/printers/internalversion.
+//! Server-side tables for `kubectl get`. Each kind declares its columns, and each cell is a function of the
+//! object and the current time. Columns and formatting follow k8s.io/kubernetes pkg/printers/internalversion.
 
 mod age;
 mod cell;
@@ -22,53 +22,53 @@ use serde_json::{Value, json};
 
 pub use age::human_duration;
 
-/// What a cell is computed from.
+/// The input for computing a cell.
 #[derive(Clone, Copy)]
 pub struct Row<'a> {
     /// The object.
     pub object: &'a Value,
-    /// When the table is made.
+    /// The time at which the table is rendered.
     pub now: Timestamp,
 }
 
-/// One column.
+/// A built-in table column.
 #[derive(Clone, Copy)]
 pub struct Column {
-    /// Heading.
+    /// The column heading.
     pub name: &'static str,
-    /// `string`, `integer`, `boolean` or `date`.
+    /// The column type: `string`, `integer`, `boolean` or `date`.
     pub kind: &'static str,
-    /// `name` for the column that names the object.
+    /// The column format. Set to `name` for the column that holds the object name.
     pub format: &'static str,
-    /// 0 is always shown, 1 only with `-o wide`.
+    /// Columns with priority 0 are always shown. Those with priority 1 are shown only with `-o wide`.
     pub priority: u8,
-    /// For people.
+    /// A human-readable description.
     pub description: &'static str,
-    /// What stands in it.
+    /// Computes the cell value.
     pub cell: fn(Row<'_>) -> Value,
 }
 
-/// A column of text.
+/// Defines a string column.
 const fn text(name: &'static str, description: &'static str, cell: fn(Row<'_>) -> Value) -> Column {
     Column { name, kind: "string", format: "", priority: 0, description, cell }
 }
 
-/// A column of text that only `-o wide` shows.
+/// Defines a string column shown only with `-o wide`.
 const fn wide(name: &'static str, description: &'static str, cell: fn(Row<'_>) -> Value) -> Column {
     Column { priority: 1, ..text(name, description, cell) }
 }
 
-/// A column of whole numbers.
+/// Defines an integer column.
 const fn number(name: &'static str, description: &'static str, cell: fn(Row<'_>) -> Value) -> Column {
     Column { kind: "integer", ..text(name, description, cell) }
 }
 
-/// A column of yes and no.
+/// Defines a boolean column.
 const fn boolean(name: &'static str, description: &'static str, cell: fn(Row<'_>) -> Value) -> Column {
     Column { kind: "boolean", ..text(name, description, cell) }
 }
 
-/// The name, first in nearly every table.
+/// The Name column, which comes first in nearly every table.
 const NAME: Column = Column {
     name: "Name",
     kind: "string",
@@ -95,7 +95,7 @@ const CREATED_AT: Column = Column {
     cell: cell::created_at,
 };
 
-/// Columns of kinds that have none of their own.
+/// The default columns for kinds that define none.
 const DEFAULT: &[Column] = &[NAME, AGE];
 
 fn builtin(group: &str, plural: &str) -> Option<&'static [Column]> {
@@ -114,22 +114,22 @@ fn builtin(group: &str, plural: &str) -> Option<&'static [Column]> {
     .map(|(_, _, columns)| *columns)
 }
 
-/// Group, plural and columns.
+/// Table definitions, as API group, plural resource name and columns.
 type Tables = &'static [(&'static str, &'static str, &'static [Column])];
 
-/// How much of the object comes with its row.
+/// How much of the object is included in its table row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum IncludeObject {
-    /// Its metadata; the default.
+    /// Only the metadata. This is the default.
     Metadata,
-    /// All of it.
+    /// The full object.
     Object,
-    /// Nothing.
+    /// No object.
     None,
 }
 
 impl IncludeObject {
-    /// Reads the parameter `includeObject`.
+    /// Parses the `includeObject` query parameter. Returns 400 for unknown values.
     pub fn parse(text: &str) -> Result<Self, Status> {
         match text {
             "" | "Metadata" => Ok(Self::Metadata),
@@ -142,7 +142,7 @@ impl IncludeObject {
     }
 }
 
-/// Makes the rows of one kind.
+/// Renders the table rows of one kind.
 pub struct Printer {
     columns: Columns,
     /// The fields that the columns read.
@@ -155,7 +155,8 @@ enum Columns {
     Custom(Vec<custom::Column>),
 }
 
-/// The printer of a resource: built-in columns, those of a CustomResourceDefinition, or name and age.
+/// Returns the table printer for a resource. It uses the built-in columns or the CRD's printer columns, and
+/// falls back to Name and Age.
 pub fn printer(row: &Resource, subresource: &str) -> Printer {
     if subresource == "scale" {
         return Printer::builtin(workloads::SCALE, "", subresource);
@@ -182,8 +183,8 @@ impl Printer {
         Self { columns: Columns::Custom(columns), selection, is_pods: false }
     }
 
-    /// Appends the row of a pod from cells that are computed once per version. Returns `false` if the caller must use
-    /// [`Printer::write_row`] instead.
+    /// Appends a pod's table row, using cells cached per resource version. Returns `false` without writing if
+    /// the cache cannot be used, in which case the caller must call [`Printer::write_row`].
     pub(crate) fn write_cached_row(
         &self,
         out: &mut Vec<u8>,
@@ -214,7 +215,8 @@ impl Printer {
         true
     }
 
-    /// Appends the JSON of [`Printer::row`] for a stored object, parsing only the fields that the row needs if possible.
+    /// Appends the JSON of [`Printer::row`] for a stored object, parsing only the fields that the row needs
+    /// if possible.
     pub(crate) fn write_row(
         &self,
         out: &mut Vec<u8>,
@@ -251,7 +253,7 @@ impl Printer {
         }
     }
 
-    /// One row.
+    /// Renders the row of one object.
     pub fn row(&self, object: &Value, include: IncludeObject, meta_version: &str, now: Timestamp) -> Value {
         let cells = self.cells(object, now);
         match include {
@@ -263,7 +265,7 @@ impl Printer {
         }
     }
 
-    /// A table around rows.
+    /// Builds a `Table` from rendered rows.
     pub fn table(&self, rows: Vec<Value>, metadata: Value, meta_version: &str, with_columns: bool) -> Value {
         let columns = match (&self.columns, with_columns) {
             (_, false) => Value::Null,

@@ -1,4 +1,4 @@
-//! Golden rows: an object, and what `kubectl get -o wide` shows of it.
+//! Golden tests that compare rows with the expected `kubectl get -o wide` output.
 
 use serde_json::{Value, json};
 
@@ -12,7 +12,8 @@ fn cells(group: &str, plural: &str, object: Value) -> Vec<String> {
     row["cells"].as_array().unwrap().iter().map(|c| cell::plain(Some(c))).collect()
 }
 
-/// Checks that the row written from an object's text equals the row of its full tree.
+/// Asserts that rendering a table row from raw JSON gives the same result as rendering it from the fully
+/// parsed object.
 pub(super) fn assert_same_row(printer: &Printer, object: &Value) {
     let now: Timestamp = "2026-01-02T00:00:00Z".parse().unwrap();
     let cached = Json::from(object.to_string());

@@ -1,4 +1,4 @@
-//! Connections to webhooks: to an endpoint of a service, or to the host of a URL.
+//! Connects to webhooks, addressed by Service or by URL.
 
 use std::{io, sync::Arc};
 
@@ -9,7 +9,7 @@ use http_client::Stream;
 use super::{destination::Service, service::ServiceResolver};
 use crate::dialer::{Dialer, Target, explain};
 
-/// Opens connections to an endpoint of `service`, or without one to the host of the URL.
+/// Returns a connector for an endpoint of `service`, or for the URL's host if `service` is `None`.
 pub fn dial(
     service: Option<Service>,
     services: Arc<dyn ServiceResolver>,
@@ -18,7 +18,7 @@ pub fn dial(
     Arc::new(move |uri: Uri| open(service.clone(), Arc::clone(&services), Arc::clone(&dialer), uri).boxed())
 }
 
-/// Errors are in upstream's words.
+/// Resolves and dials the target. Error messages match upstream.
 async fn open(
     service: Option<Service>,
     services: Arc<dyn ServiceResolver>,

@@ -1,37 +1,38 @@
-//! What a `WebhookClientConfig` names; pure.
+//! Parses a `WebhookClientConfig`, without I/O.
 
 use std::time::Duration;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::Value;
 
-/// The port when none is named.
+/// The default port.
 const HTTPS: u16 = 443;
 
-/// A service of the cluster.
+/// A reference to a port of an in-cluster Service.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Service {
-    /// Its namespace.
+    /// The Service's namespace.
     pub namespace: String,
-    /// Its name.
+    /// The Service's name.
     pub name: String,
-    /// The port that is called.
+    /// The Service port.
     pub port: u16,
 }
 
-/// Where a webhook is. Calls with the same `authority`, `service` and `bundle` can share connections.
+/// The address of a webhook. Calls with the same `authority`, `service` and `bundle` can share connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Destination {
-    /// Host and port. For a service the host is `<name>.<namespace>.svc`, which its certificate must be for.
+    /// The host and port. For a Service, the host is `<name>.<namespace>.svc`, which the serving certificate
+    /// must match.
     pub authority: String,
     pub service: Option<Service>,
-    /// CAs in PEM that the certificate must come from; empty for those of the system.
+    /// PEM CA bundle that verifies the serving certificate. If empty, the system roots are used.
     pub bundle: Vec<u8>,
     path: String,
 }
 
 impl Destination {
-    /// Reads a `WebhookClientConfig`.
+    /// Parses a `WebhookClientConfig`.
     pub(crate) fn read(config: &Value) -> Result<Self, String> {
         let bundle = config.get("caBundle").and_then(Value::as_str).unwrap_or_default();
         let mut bundle =
@@ -58,13 +59,13 @@ impl Destination {
         Ok(Self { authority: authority.to_owned(), service: None, bundle, path: path(way) })
     }
 
-    /// The URL of a call that may take so long. The webhook is told, so that it can give up in time.
+    /// Returns the request URL, with a `timeout` parameter that tells the webhook its deadline.
     pub fn url(&self, timeout: Duration) -> String {
         format!("https://{}{}?timeout={}s", self.authority, self.path, timeout.as_secs().max(1))
     }
 }
 
-/// With one slash before each segment and none at the end, as upstream's client writes it.
+/// Normalizes a path like upstream's client: one slash before each segment, and no trailing slash.
 fn path(text: &str) -> String {
     let segments: Vec<&str> = text.split('/').filter(|segment| !segment.is_empty()).collect();
     format!("/{}", segments.join("/"))

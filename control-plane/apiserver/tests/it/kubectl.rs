@@ -1,4 +1,4 @@
-//! kubectl itself, when there is one.
+//! Tests with the real kubectl, skipped if it is not installed.
 
 use std::process::Stdio;
 
@@ -13,7 +13,7 @@ struct Kubectl {
 }
 
 impl Kubectl {
-    /// `None` when kubectl is not installed.
+    /// Returns `None` and marks the test as skipped if kubectl is not installed.
     fn new(cluster: &Cluster) -> Option<Self> {
         let Some(program) = test_support::program("kubectl") else {
             test_support::skip("kubectl");
@@ -27,7 +27,7 @@ impl Kubectl {
         Some(Self { program, directory })
     }
 
-    /// Runs one command line and answers what it printed; panics when it fails.
+    /// Runs kubectl and returns its output. Panics on failure.
     async fn run(&self, line: &str, input: &str) -> String {
         let mut child = tokio::process::Command::new(&self.program)
             .arg("--kubeconfig")
@@ -100,7 +100,7 @@ async fn kubectl_discovers_applies_reads_and_explains() {
     assert!(kubectl.run("auth whoami", "").await.contains("system:masters"));
     assert_eq!(kubectl.run("create serviceaccount bot", "").await, "serviceaccount/bot created\n");
     assert_eq!(kubectl.run("create token bot", "").await.matches('.').count(), 2);
-    // Newer versions of kubectl also name the namespace.
+    // Newer kubectl versions include the namespace in the output.
     let deleted = kubectl.run("delete deploy web --wait=false", "").await;
     assert_eq!(deleted.replace(" from default namespace", ""), "deployment.apps \"web\" deleted\n");
 }

@@ -1,4 +1,4 @@
-//! A whole API server, asked as its clients ask it.
+//! Integration tests that exercise a complete API server through its client interfaces.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
 

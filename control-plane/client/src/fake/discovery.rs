@@ -1,4 +1,4 @@
-//! What the fake says it serves: common built-in kinds, its stored CustomResourceDefinitions, and what a test adds.
+//! Discovery for the fake server: common built-in kinds, stored CRDs, and resources added by tests.
 
 use api::{
     GroupVersionResource,
@@ -11,7 +11,7 @@ use super::state::State;
 const VERBS: &[&str] = &["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
 const DEFINITIONS: &str = "customresourcedefinitions";
 
-/// Group, plural, kind, and whether it is namespaced. All are in version v1.
+/// The built-in resources as (group, plural, kind, namespaced). All have version `v1`.
 const BUILT_IN: &[(&str, &str, &str, bool)] = &[
     ("", "configmaps", "ConfigMap", true),
     ("", "endpoints", "Endpoints", true),

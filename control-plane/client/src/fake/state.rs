@@ -1,4 +1,4 @@
-//! The objects, their history, and reading them.
+//! The fake server's objects, change history and read operations.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -19,24 +19,24 @@ pub(super) type Key = (GroupVersionResource, String, String);
 pub(super) struct State {
     pub(super) objects: BTreeMap<Key, Value>,
     pub(super) revision: u64,
-    /// Watches of an earlier epoch are over.
+    /// Incremented to terminate all open watches.
     pub(super) epoch: u64,
     pub(super) refuses_watches: bool,
     pub(super) forbids_watches: bool,
-    /// Resources whose lists fail unless they are empty.
+    /// Resources for which list requests fail unless the result is empty.
     pub(super) unconvertible: BTreeSet<GroupVersionResource>,
     /// Resources that a test has added to discovery.
     pub(super) served: Vec<ApiResource>,
     pub(super) failed: Vec<FailedGroup>,
     pub(super) failing: Option<(u32, Status)>,
-    /// Namespaces that are gone. One that never was is taken to be there, which spares tests from creating it.
+    /// Deleted namespaces. All others are assumed to exist, so tests need not create them.
     pub(super) gone_namespaces: BTreeSet<String>,
     history: VecDeque<Change>,
     /// The newest revision that is no longer in the history.
     compacted: u64,
 }
 
-/// One write, as watches see it.
+/// A write recorded for delivery to watches.
 pub(super) struct Change {
     revision: u64,
     pub(super) key: Key,
@@ -45,7 +45,7 @@ pub(super) struct Change {
 }
 
 impl Change {
-    /// What a watch with these selectors is told.
+    /// Returns the event that a watch with these selectors receives, if any.
     pub(super) fn event(&self, selectors: &Selectors) -> Option<WatchEvent> {
         let old = self.old.as_ref().filter(|o| selectors.select(o));
         let new = self.new.as_ref().filter(|o| selectors.select(o));
@@ -72,7 +72,7 @@ impl State {
         self.objects.iter().filter(|(key, _)| in_scope(key, scope)).map(|(_, object)| object)
     }
 
-    /// Refuses positions whose following changes are forgotten.
+    /// Fails with 410 if changes after `position` have been compacted.
     pub(super) fn check_position(&self, position: u64) -> Result<(), Status> {
         if position < self.compacted {
             return Err(Status::expired(format!(
@@ -93,7 +93,7 @@ impl State {
         self.compacted = self.revision;
     }
 
-    /// Stores an object (or removes it) under the next revision, and remembers the change.
+    /// Stores or removes an object at the next revision, and records the change in the history.
     pub(super) fn commit(&mut self, key: Key, new: Option<Value>) -> Result<Option<Value>, Status> {
         if new.is_some() && self.objects.len() >= limits::FAKE_OBJECTS_MAX {
             return Err(Status::too_many_requests("the fake holds too many objects", 1));
@@ -117,7 +117,7 @@ impl State {
     }
 }
 
-/// An object as a `Scale`. Of its selector only the labels are shown.
+/// Converts an object to a `Scale`. The selector includes only `matchLabels`.
 pub(super) fn scale(object: &Value) -> Value {
     let labels = object.pointer("/spec/selector/matchLabels").and_then(Value::as_object);
     let labels = labels.into_iter().flatten();

@@ -9,7 +9,7 @@ use super::{ClientTls, ConnectError, Token};
 /// Where the kubelet mounts the credentials of a pod's service account.
 const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
-/// Where the API servers are, and the credentials for them.
+/// API server addresses and client credentials.
 ///
 /// ```no_run
 /// use kontiki_client::grpc::{Config, Remote};
@@ -32,12 +32,12 @@ pub struct Config {
     pub impersonate_user: Option<String>,
     /// The groups to impersonate.
     pub impersonate_groups: Vec<String>,
-    /// The namespace of the context or of the pod, for the caller's use; else `default`.
+    /// The namespace of the kubeconfig context or the pod, or `default`. Provided for the caller's use.
     pub namespace: String,
 }
 
 impl Config {
-    /// For these servers and this cluster CA in PEM, without credentials.
+    /// Creates a configuration without credentials. `ca` is the PEM-encoded cluster CA.
     pub fn new(servers: Vec<String>, ca: Vec<u8>) -> Self {
         Self {
             servers,
@@ -49,9 +49,10 @@ impl Config {
         }
     }
 
-    /// Uses `$KUBECONFIG` if it is set, else the service account if this is a pod, else `~/.kube/config`.
+    /// Loads the configuration from `$KUBECONFIG` if it is set. Otherwise uses the service account when
+    /// running in a pod, and falls back to `~/.kube/config`.
     ///
-    /// Files are not merged: of several in `$KUBECONFIG`, the first that exists is read.
+    /// If `$KUBECONFIG` lists several files, only the first existing one is read. They are not merged.
     pub fn infer() -> Result<Self, ConnectError> {
         if let Some(paths) = std::env::var_os("KUBECONFIG").filter(|paths| !paths.is_empty()) {
             let path = std::env::split_paths(&paths).find(|path| path.exists());
@@ -64,7 +65,7 @@ impl Config {
         Self::read(&Path::new(&home).join(".kube/config"), None)
     }
 
-    /// The in-cluster configuration of a pod. The token of its service account is read again as it rotates.
+    /// Loads the in-cluster configuration. The pod's service account token is reloaded when it rotates.
     pub fn in_cluster() -> Result<Self, ConnectError> {
         let variable = |name: &'static str| std::env::var(name).map_err(|_| ConnectError::Environment(name));
         let (host, port) = (variable("KUBERNETES_SERVICE_HOST")?, variable("KUBERNETES_SERVICE_PORT")?);
@@ -76,7 +77,7 @@ impl Config {
         Ok(config)
     }
 
-    /// Reads a context of a kubeconfig, by default the current one.
+    /// Loads the named context from a kubeconfig file, or the current context if `context` is `None`.
     ///
     /// Credential plugins (`exec`), proxies, `tls-server-name` and `insecure-skip-tls-verify` are refused.
     pub fn from_kubeconfig(path: impl AsRef<Path>, context: Option<&str>) -> Result<Self, ConnectError> {

@@ -9,8 +9,9 @@ use parking_lot::Mutex;
 
 use crate::limits;
 
-/// A bounded table of recently seen values, for [`share_with`](super::Informer::share_with) when equal objects are not adjacent by
-/// name. For example, the pods of one ReplicaSet differ in their zone label. It does not keep values alive.
+/// A bounded table of weak references to recently seen values. Use it with
+/// [`share_with`](super::Informer::share_with) when objects with equal parts are not adjacent in name order,
+/// for example when a ReplicaSet's pods have different zone labels.
 pub struct Interner<T>(Mutex<BTreeMap<u64, Weak<T>>>);
 
 impl<T> Default for Interner<T> {

@@ -1,5 +1,5 @@
-//! Cuts `metadata.managedFields` out of an encoded object. No informer keeps them, and decoding them costs as much as
-//! the rest of a pod.
+//! Strips `metadata.managedFields` from an encoded object. Informers do not keep them, and decoding them
+//! costs as much as the rest of a pod.
 
 use std::{borrow::Cow, fmt, ops::Range};
 
@@ -9,7 +9,8 @@ use serde::{
 };
 use serde_json::value::RawValue;
 
-/// The object with `null` in their place; as it is if it has none or cannot be read.
+/// Replaces `managedFields` with `null`. Returns the body unchanged if the field is absent or the body is
+/// malformed.
 pub(crate) fn cut(body: &[u8]) -> Cow<'_, [u8]> {
     let Some(range) = std::str::from_utf8(body).ok().and_then(find) else { return Cow::Borrowed(body) };
     Cow::Owned([&body[..range.start], b"null".as_slice(), &body[range.end..]].concat())
@@ -18,7 +19,8 @@ pub(crate) fn cut(body: &[u8]) -> Cow<'_, [u8]> {
 fn find(text: &str) -> Option<Range<usize>> {
     let offset = |part: &str| part.as_ptr().addr() - text.as_ptr().addr();
     let mut key = None;
-    // The search stops at the key, which the parser reports as an error.
+    // Ignore the result: the search stops early when it finds the key, and the parser reports that as an
+    // error.
     let _ = Search { is_metadata: false, key: &mut key }
         .deserialize(&mut serde_json::Deserializer::from_str(text));
     let key = key?;
@@ -30,8 +32,10 @@ fn find(text: &str) -> Option<Range<usize>> {
     Some(offset(value)..offset(value) + value.len())
 }
 
-/// The list with which valid JSON begins, if its end is plain without parsing: it holds no other bracket, and `name` follows, as our
-/// server writes it. That bracket cannot be inside a string, since no letter may follow the quote that would end the string.
+/// Fast path that returns the JSON list at the start of `text` without parsing it. Succeeds only if the list
+/// contains no other square bracket and is followed by the `name` key, which is how Kontiki's server writes
+/// it. The matched `],"name"` cannot start inside a string, because in valid JSON a letter never follows a
+/// closing quote.
 fn flat_list(text: &str) -> Option<&str> {
     let (inside, after) = text.strip_prefix('[')?.split_once(']')?;
     (after.starts_with(r#","name""#) && !inside.contains('[')).then(|| &text[..inside.len() + 2])

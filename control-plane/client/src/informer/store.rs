@@ -1,7 +1,7 @@
-//! The objects of one resource and the indexes over them. Pure: no clock, no I/O.
+//! An informer's object store and indexes. Uses no clock and no I/O.
 //!
-//! The sets hold the objects themselves, in the order of namespace and name. No key is stored, so an object costs one
-//! pointer in each set that it is in. Objects are trait objects, so that this code is compiled once for all kinds.
+//! The sets hold the objects directly, ordered by namespace and name. Keys are not stored separately, so each
+//! entry costs one pointer. Objects are type-erased so that this code is compiled once for all kinds.
 
 use std::{
     any::Any,
@@ -20,14 +20,14 @@ use crate::isolation::isolated;
 /// The built-in index over owners' UIDs.
 const OWNER: &str = "owner";
 
-/// Lets the first object use the memory of the second for the parts in which they are equal.
+/// Deduplicates memory by making the first object reuse equal parts of the second.
 pub(super) type Share = Arc<dyn Fn(&mut dyn Stored, &dyn Stored) + Send + Sync>;
 
 /// See [`super::Informer::decode_with`].
 pub(super) type FastDecode =
     Arc<dyn Fn(&str, Option<Arc<dyn Stored>>) -> Option<Arc<dyn Stored>> + Send + Sync>;
 
-/// Says which entries an object has in an index.
+/// Returns an object's index values.
 pub(super) type Values = Box<dyn Fn(&dyn Stored) -> Vec<String> + Send + Sync>;
 
 /// A cached object of any type.
@@ -41,7 +41,7 @@ impl<T: Cached> Stored for T {
     }
 }
 
-/// A [`super::Change`] of any type.
+/// A type-erased [`super::Change`].
 pub(super) struct AnyChange {
     pub(super) old: Option<Arc<dyn Stored>>,
     pub(super) new: Option<Arc<dyn Stored>>,
@@ -130,7 +130,7 @@ impl Store {
         self.indexes.insert(name, index);
     }
 
-    /// Takes the new state of one object. One that is not newer than what we have changes nothing.
+    /// Inserts or updates an object. Does nothing if its UID and resource version are unchanged.
     pub(super) fn put(&mut self, mut object: Arc<dyn Stored>) -> Option<AnyChange> {
         self.advance(crate::refs::revision(object.stored_meta()));
         let name: &dyn Named = &name_of(&*object);
@@ -144,7 +144,7 @@ impl Store {
             return None;
         }
         if let Some(share) = &self.share {
-            // The children of one owner have names that begin alike, so a neighbour is usually a sibling.
+            // Children of one owner share a name prefix, so a neighbor is usually a sibling.
             let after = self.objects.range::<dyn Named, _>((Bound::Excluded(name), Bound::Unbounded)).next();
             for other in [after, before].map(|entry| entry.map(Entry::object)).into_iter().flatten() {
                 share_unique(share, &mut object, &*other);
@@ -157,7 +157,7 @@ impl Store {
         Some(AnyChange { old, new: Some(object) })
     }
 
-    /// Forgets an object; `revision` is that of its deletion.
+    /// Removes an object that was deleted at `revision`.
     pub(super) fn remove(&mut self, key: &ObjectKey, revision: u64) -> Option<AnyChange> {
         self.advance(revision);
         let Entry(old) = self.objects.take::<dyn Named>(&(key.namespace.as_str(), key.name.as_str()))?;
@@ -167,7 +167,7 @@ impl Store {
         Some(AnyChange { old: Some(old), new: None })
     }
 
-    /// Takes a complete list: what is not in it is gone.
+    /// Replaces the contents with a full list, deleting objects that are not in it.
     pub(super) fn replace(&mut self, objects: Vec<Arc<dyn Stored>>, revision: u64) -> Vec<AnyChange> {
         if self.objects.is_empty() {
             return self.fill(objects, revision);
@@ -177,12 +177,13 @@ impl Store {
         let gone: Vec<ObjectKey> = gone.map(|entry| ObjectKey::of(entry.0.stored_meta())).collect();
         let mut changes: Vec<AnyChange> = gone.iter().filter_map(|key| self.remove(key, revision)).collect();
         changes.extend(objects.into_iter().filter_map(|object| self.put(object)));
-        // It is lower than before only after a restore from a backup.
+        // The revision decreases only after a restore from backup.
         self.revision = revision;
         changes
     }
 
-    /// Takes the first list. A set is built from sorted objects with two comparisons for each; inserting one takes dozens.
+    /// Loads the initial list. Bulk-building a set from sorted objects takes two comparisons per object
+    /// instead of dozens.
     fn fill(&mut self, objects: Vec<Arc<dyn Stored>>, revision: u64) -> Vec<AnyChange> {
         self.objects = objects.into_iter().map(Entry).collect();
         for index in self.indexes.values_mut() {
@@ -238,7 +239,7 @@ fn owner_uids(object: &dyn Stored) -> Vec<String> {
     object.stored_meta().owner_references.iter().flatten().map(|owner| owner.uid.clone()).collect()
 }
 
-/// Lets an object that was just decoded, and that nobody else holds yet, use the memory of another.
+/// Applies `share` to a newly decoded object, provided that it has no other references.
 pub(super) fn share_unique(share: &Share, object: &mut Arc<dyn Stored>, other: &dyn Stored) {
     if let Some(object) = Arc::get_mut(object) {
         share(object, other);
@@ -254,7 +255,7 @@ impl Entry {
     }
 }
 
-/// What has a namespace and a name. An entry is looked up by any of these.
+/// A lookup key that provides a namespace and a name.
 trait Named {
     fn name(&self) -> (&str, &str);
 }

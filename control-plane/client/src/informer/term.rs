@@ -1,9 +1,11 @@
-//! What lets an informer outlive a term of leadership: handlers that end with the term, and a barrier at its start.
+//! Lets informers outlive leadership terms, with per-term handlers and a sync barrier at the start of each
+//! term.
 //!
-//! A new leader must not act on a cache that lacks writes of the former one: it would create the same pods again. All those writes
-//! precede the revision at which the election was won, so the leader waits until each informer has reached that revision. The
-//! informer of a quiet resource learns this from a bookmark. The server sends one as soon as a resumed watch has caught up, so the
-//! informer resumes its watch, and lists nothing. A plugin that is restarted within its term waits at the same barrier.
+//! A new leader must not act on a cache that lacks the previous leader's writes, or it would create duplicate
+//! pods. Those writes all precede the revision at which the leader was elected, so the leader waits until
+//! each informer has reached that revision. If a resource has no recent changes, only a bookmark can advance
+//! its informer. The server sends a bookmark as soon as a resumed watch has caught up, so the informer
+//! restarts its watch instead of relisting. A plugin that restarts within a term waits at the same barrier.
 
 use std::sync::Arc;
 
@@ -25,17 +27,17 @@ pub(super) struct Term {
 /// The revision that a new leader waits for.
 #[derive(Default)]
 pub(super) struct Barrier {
-    /// Zero while nobody waits.
+    /// The awaited revision, or zero if there is none.
     awaited: watch::Sender<u64>,
     /// Interrupts the watch, or the back-off after a failure.
     raised: Notify,
 }
 
 impl Barrier {
-    /// The store has reached this revision.
+    /// Releases the barrier if `revision` has reached the awaited one.
     pub(super) fn reached(&self, revision: u64) {
         let is_over = |awaited: u64| (1..=revision).contains(&awaited);
-        // This runs for every change, and the read lock is the cheaper one.
+        // This runs for every change, so check under the cheaper read lock first.
         if is_over(self.awaited()) {
             self.awaited.send_if_modified(|awaited| is_over(*awaited) && std::mem::take(awaited) > 0);
         }
@@ -46,7 +48,7 @@ impl Barrier {
     }
 }
 
-/// Whether an informer may be acted on.
+/// Tracks whether an informer has synced and passed its barrier.
 pub(super) struct Progress {
     synced: watch::Receiver<bool>,
     awaited: watch::Receiver<u64>,
@@ -54,24 +56,25 @@ pub(super) struct Progress {
 
 impl Progress {
     pub(super) async fn wait(mut self) {
-        // An informer that is gone has nothing left to wait for.
+        // Ignore errors: there is nothing to wait for once the informer is dropped.
         let _ = self.synced.wait_for(|synced| *synced).await;
         let _ = self.awaited.wait_for(|awaited| *awaited == 0).await;
     }
 }
 
 impl Shared {
-    /// Tells whether the first list is there, and which revision is still awaited.
+    /// Subscribes to the informer's sync state.
     pub(super) fn progress(&self) -> Progress {
         Progress { synced: self.synced.subscribe(), awaited: self.barrier.awaited.subscribe() }
     }
 
-    /// Drops the handlers whose term has ended, or all. Handlers hold informers, so neither would be freed otherwise.
+    /// Drops expired handlers, or all handlers if `all` is set. This breaks the reference cycle between
+    /// handlers and informers.
     pub(super) fn drop_handlers(&self, all: bool) {
         self.listeners.lock().retain(|listener: &Listener| !all && listener.is_alive());
     }
 
-    /// The informer has to reach a revision, such as that of an election, before it counts as synced.
+    /// Marks the informer as unsynced until it reaches `revision`, such as that of an election.
     pub(super) fn await_revision(&self, revision: u64) {
         let Self { store, barrier, .. } = self;
         let raise = |awaited: &mut u64| {
@@ -86,7 +89,7 @@ impl Shared {
         }
     }
 
-    /// The server does not have the resource, so there is nothing to wait for.
+    /// Marks the informer as synced because the resource is not served.
     pub(super) fn mark_absent(&self) {
         self.barrier.reached(u64::MAX);
         self.synced.send_replace(true);
@@ -103,17 +106,18 @@ impl Shared {
         }
     }
 
-    /// Ends a watch whenever a leader waits and only a new watch would bring a bookmark soon.
+    /// Wraps a watch so that it ends when the informer is waiting to reach a newer revision. The watch is
+    /// then restarted, because the server sends a prompt bookmark only on a new watch.
     pub(super) fn until_behind(self: &Arc<Self>, events: WatchStream) -> WatchStream {
         let informer = self.clone();
         let raised = async move {
             informer.barrier_raised().await;
-            // The back-off that follows is cut short too.
+            // Also skip the backoff that follows.
             informer.barrier.raised.notify_one();
         };
         let state = (events.take_until(raised).boxed(), self.clone(), false);
         let events = futures::stream::unfold(state, |(mut events, shared, was_bookmark)| async move {
-            // That bookmark came from a server which had not seen the election yet.
+            // The bookmark came from a server that had not yet seen the election.
             if was_bookmark && shared.barrier.awaited() > 0 {
                 return None;
             }

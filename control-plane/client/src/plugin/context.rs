@@ -1,4 +1,4 @@
-//! What a plugin is given for one run.
+//! The per-run context of a plugin.
 
 use std::{any::Any, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
@@ -15,31 +15,34 @@ use tonic::transport::Channel;
 use super::{Connection, PluginError, monitor::Report};
 use crate::{Client, Informers, election::Connect, error::chain, events::Recorder};
 
-/// What a plugin is given for one run. Cheap to clone.
+/// The client, informers and shutdown signal for one run of a plugin. Cheap to clone.
 ///
-/// The tasks, informer handlers and metrics that are made through it end with the run.
+/// Tasks, informer handlers and metrics created through it are removed when the run ends.
 #[derive(Clone)]
 pub struct Context {
-    /// Acts as the plugin's identity. The writes of an elected plugin are refused once its term is over (invariant C4).
+    /// A client authenticated as the plugin. With leader election, its writes are rejected once the plugin
+    /// loses leadership (invariant C4).
     pub client: Client,
-    /// Local copies, which outlive the run. [`Informers::wait_synced`] waits for those that this run has asked for.
+    /// Shared informers, which outlive the run. [`Informers::wait_synced`] waits for those that this run has
+    /// requested.
     pub informers: Informers,
-    /// Cancelled when the run must end: the process stops, the term is over, or a task has panicked.
+    /// Canceled when the process shuts down, the term ends, or a task panics.
     pub shutdown: CancellationToken,
-    /// Probes a TCP address from this machine. Set for elected plugins whose supervisor has a [`crate::election::Liveness`].
+    /// Probes a TCP address from this machine. Set for elected plugins whose supervisor has a
+    /// [`crate::election::Liveness`].
     pub connect: Option<Connect>,
-    /// Wakes its waiters when a leader can write again after a time in which it could not.
+    /// Notified when the leader can write again after an outage.
     pub(crate) recovered: Arc<Notify>,
     instance: Arc<str>,
     pub(super) run: Arc<Run>,
 }
 
-/// What the clones of one context share.
+/// State shared by all clones of a context.
 pub(super) struct Run {
     plugin: String,
     channel: Option<Channel>,
     pub(super) tasks: TaskTracker,
-    /// Drops the tasks that have not ended by themselves.
+    /// Canceled to abort tasks that have not exited.
     pub(super) aborted: CancellationToken,
     /// The first error or panic.
     pub(super) failure: watch::Sender<Option<String>>,
@@ -60,7 +63,8 @@ impl Run {
 }
 
 impl Context {
-    /// A context without a supervisor, for tests: it has informers of its own, no fence, and restarts nothing.
+    /// Creates an unsupervised context for tests. It has its own informers, does not fence writes, and never
+    /// restarts the plugin.
     pub fn new(objects: Arc<dyn Objects>, instance: &str, shutdown: CancellationToken) -> Self {
         Self {
             informers: Informers::new(objects.clone(), shutdown.clone()),
@@ -73,7 +77,7 @@ impl Context {
         }
     }
 
-    /// The same for one term of leadership, which was won at `revision`.
+    /// Derives the context for a leadership term won at `revision`.
     pub(crate) fn for_term(&self, fence: Fence, revision: u64, term: CancellationToken) -> Self {
         let informers = match known_bugs::is_on(Bug::K2) {
             true => Informers::new(self.client.objects().clone(), term.clone()),
@@ -82,7 +86,7 @@ impl Context {
         Self { client: self.client.clone().fenced(Some(fence)), informers, shutdown: term, ..self.clone() }
     }
 
-    /// The same for one run of a plugin within the term.
+    /// Derives the context for one run of a plugin within the term.
     pub(super) fn for_run(&self, plugin: &str, manager: &str, connection: &Connection) -> Self {
         let shutdown = self.shutdown.child_token();
         let informers = match known_bugs::is_on(Bug::K2) {
@@ -105,34 +109,37 @@ impl Context {
         &self.run.plugin
     }
 
-    /// The name of this process among those that have the plugin, such as the name of the server.
+    /// Identifies this process among the plugin's replicas, for example by server name.
     pub fn instance(&self) -> &str {
         &self.instance
     }
 
-    /// The proof of leadership that `client` writes with; none if the plugin is not elected.
+    /// The fence attached to the writes of `client`, or `None` if the plugin does not use leader election.
     pub fn fence(&self) -> Option<&Fence> {
         self.client.write_options().fence.as_ref()
     }
 
-    /// In a server: the in-memory channel that is authenticated as the plugin. It carries REST too, and adds no fence.
+    /// Returns an in-memory channel that is authenticated as the plugin, or `None` if the plugin does not run
+    /// inside a server. The channel supports REST as well as gRPC. It does not add a fencing token to writes.
     pub fn channel(&self) -> Option<Channel> {
         self.run.channel.clone()
     }
 
-    /// Runs a task until `shutdown`, when it is dropped. If it panics, the plugin is restarted.
+    /// Spawns a task that is dropped when `shutdown` is canceled. If the task panics, the plugin is
+    /// restarted.
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.spawn_until_shutdown(Box::pin(task));
     }
 
-    /// A recorder of events that names this component as their source.
+    /// Creates an event recorder with `component` as the source.
     pub fn recorder(&self, component: &str) -> Recorder {
         let (recorder, writer) = Recorder::new(self.client.clone(), component, "");
         self.spawn_task(writer.run(self.shutdown.clone()).map(Ok).boxed());
         recorder
     }
 
-    /// Calls something again and again with this pause, once every informer asked for before this call has synced.
+    /// Runs `call` repeatedly with `period` between runs, starting once all informers requested so far have
+    /// synced.
     pub fn every<F, Fut>(&self, period: Duration, mut call: F)
     where
         F: FnMut() -> Fut + Send + 'static,
@@ -141,7 +148,7 @@ impl Context {
         self.spawn_periodic(period, Box::new(move || call().boxed()));
     }
 
-    /// Returns when the leader can write again after a time in which it could not: the moment to retry what has failed.
+    /// Completes when the leader can write again after an outage, so that failed work can be retried.
     pub fn recovered(&self) -> impl Future<Output = ()> + Send + '_ {
         self.recovered.notified()
     }
@@ -151,18 +158,19 @@ impl Context {
         self.run.report.metrics.lock().register(name, help, metric);
     }
 
-    /// Exports a metric under exactly this name, for a plugin that stands in for a component of Kubernetes. No other plugin may use the name.
+    /// Exports a metric without a prefix, for a plugin that replaces a Kubernetes component. The name must be
+    /// unique across plugins.
     pub fn register_standard_metric(&self, name: &str, help: &str, metric: impl Metric) {
         self.run.report.standard_metrics.lock().register(name, help, metric);
     }
 
-    /// Says whether the plugin can do its work, or why not. A run begins healthy. Being unhealthy restarts nothing.
+    /// Sets the plugin's health. Each run starts healthy. An unhealthy plugin is not restarted.
     pub fn set_health(&self, health: api::Health) {
         *self.run.report.health.lock() = health;
     }
 
     pub(super) fn spawn_driver(&self, work: BoxFuture<'static, ()>, retry_now: Box<dyn Fn() + Send>) {
-        // An outage lets back-offs grow to a minute, which must not outlast it.
+        // Backoffs grow to a minute during an outage, so retry as soon as it ends.
         let recovered = self.recovered.clone();
         self.spawn(async move {
             loop {
@@ -184,7 +192,7 @@ impl Context {
         self.spawn(async move {
             synced.await;
             loop {
-                // A panic over one object must not end the rounds for all.
+                // A panic caused by one object must not stop the loop.
                 if AssertUnwindSafe(async { call().await }).catch_unwind().await.is_err() {
                     tracing::error!("a periodic pass panicked");
                 }
@@ -197,7 +205,7 @@ impl Context {
         self.spawn_task(self.shutdown.clone().run_until_cancelled_owned(task).map(|_| Ok(())).boxed());
     }
 
-    /// Runs a task that ends by itself soon after `shutdown`.
+    /// Spawns a task that is expected to exit soon after `shutdown`.
     pub(super) fn spawn_task(&self, task: BoxFuture<'static, Result<(), PluginError>>) {
         if self.shutdown.is_cancelled() {
             return;

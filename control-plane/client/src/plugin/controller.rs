@@ -13,7 +13,8 @@ use crate::{
     queue::Key,
 };
 
-/// Builds a controller. `K` is the key of its queue, and `P` is the informer passed to [`reconciles`](Self::reconciles).
+/// Builds a controller. `K` is the key of its queue, and `P` is the informer passed to
+/// [`reconciles`](Self::reconciles).
 ///
 /// ```
 /// use std::sync::Arc;
@@ -55,7 +56,8 @@ impl Context {
         self.controller_with_queue(name, Queue::default())
     }
 
-    /// Like [`controller`](Self::controller), for a queue that has another key type or that the caller also adds keys to.
+    /// Like [`controller`](Self::controller), but takes an existing queue. Use it for a different key type,
+    /// or to enqueue keys directly.
     pub fn controller_with_queue<K: Key>(&self, name: &'static str, queue: Queue<K>) -> Controller<K> {
         Controller { context: self.clone(), name, queue, workers: limits::WORKERS, primary: () }
     }
@@ -70,14 +72,14 @@ impl Controller {
 }
 
 impl<O: Object> Controller<ObjectKey, Informer<O>> {
-    /// Reconciles an object when a child that has a [controller reference](crate::refs::controller_reference) to it changes. The
-    /// owner may be cluster-scoped.
+    /// Reconciles the owner whenever one of its children changes. The owner is identified by the child's
+    /// [controller reference](crate::refs::controller_reference) and may be cluster-scoped.
     pub fn owns<C: Cached>(self, children: &Informer<C>) -> Self {
         self.watches(children, |change| change.owners::<O>())
     }
 
-    /// Like [`run`](Self::run), with a function that receives the cached object. It is not called for an object that no longer
-    /// exists: use owner references or a [finalizer](crate::finalizer) to clean up.
+    /// Like [`run`](Self::run), with a function that receives the cached object. It is not called for an
+    /// object that no longer exists: use owner references or a [finalizer](crate::finalizer) to clean up.
     pub fn run_fn<F, Fut>(self, reconcile: F)
     where
         F: Fn(Arc<O>, Context) -> Fut + Send + Sync + 'static,
@@ -89,7 +91,7 @@ impl<O: Object> Controller<ObjectKey, Informer<O>> {
 }
 
 impl<K: Key, P> Controller<K, P> {
-    /// Reconciles the keys that `keys` returns for each change of these objects. `keys` must not block.
+    /// Calls `keys` for each change to `objects`, and enqueues the returned keys. `keys` must not block.
     pub fn watches<W: Cached>(
         self,
         objects: &Informer<W>,
@@ -105,8 +107,8 @@ impl<K: Key, P> Controller<K, P> {
         Self { workers, ..self }
     }
 
-    /// Runs the controller in the background until the plugin's run ends. The workers start when every informer that was
-    /// requested from the context before this call has synced.
+    /// Runs the controller in the background until the plugin's run ends. The workers start when every
+    /// informer that was requested from the context before this call has synced.
     pub fn run(self, reconciler: impl Reconcile<Key = K>) {
         let Self { context, name, queue, workers, .. } = self;
         let (failed, sampled, report) = (queue.clone(), queue.clone(), context.run.report.clone());
@@ -138,7 +140,8 @@ where
     }
 }
 
-/// Records the keys whose last pass lacked a permission. Failed keys are retried, so a record does not outlive its cause for long.
+/// Wraps a reconciler to track keys whose last reconcile failed because of a missing permission. Failed keys
+/// are retried, so an entry is cleared soon after the permission is granted.
 struct Monitored<K: Key> {
     name: &'static str,
     inner: Box<dyn Reconcile<Key = K>>,

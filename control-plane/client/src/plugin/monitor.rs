@@ -1,4 +1,4 @@
-//! Health and metrics of the plugins of a supervisor.
+//! Health and metrics for supervised plugins.
 
 use std::{collections::BTreeMap, fmt::Debug, sync::Arc};
 
@@ -18,17 +18,18 @@ use crate::{
 type Sampler = Box<dyn Fn() -> QueueSample + Send>;
 type Labels = [(&'static str, String); 1];
 
-/// Health and metrics of the plugins of a [`Supervisor`](super::Supervisor). Cheap to clone.
+/// Health and metrics for the plugins run by a [`Supervisor`](super::Supervisor). Cheap to clone.
 #[derive(Clone, Default)]
 pub struct Monitor {
     plugins: Arc<Mutex<BTreeMap<String, Arc<State>>>>,
 }
 
-/// What is known of one plugin.
+/// The monitored state of one plugin.
 #[derive(Default)]
 pub(super) struct State {
     pub(super) restarts: Counter,
-    /// Why it is not running: its last run failed, or it is forbidden to acquire its Lease.
+    /// The reason the plugin is not running: either its last run failed, or it lacks permission to acquire
+    /// its Lease.
     pub(super) failure: Mutex<Option<String>>,
     pub(super) current: Mutex<Option<Arc<Report>>>,
     /// The informers of the current run.
@@ -50,21 +51,21 @@ impl State {
     }
 }
 
-/// What one run says of itself.
+/// The health and metrics reported by one run.
 pub(super) struct Report {
     pub(super) health: Mutex<Health>,
     pub(super) metrics: Mutex<Registry>,
-    /// Those without the plugin's prefix.
+    /// Metrics exported without the plugin's prefix.
     pub(super) standard_metrics: Mutex<Registry>,
-    /// By the name of their controller.
+    /// Work queue samplers, by controller name.
     pub(super) queues: Mutex<Vec<(&'static str, Sampler)>>,
-    /// The authorizer's messages, by controller and key.
+    /// Authorization denial messages, by controller name and queue key.
     denials: Mutex<BTreeMap<(&'static str, String), String>>,
 }
 
 impl Report {
     pub(super) fn new(plugin: &str) -> Self {
-        // The name of a metric has no dashes and does not begin with a digit.
+        // Metric names cannot contain dashes or start with a digit.
         let guard = if plugin.starts_with(|first: char| first.is_ascii_digit()) { "_" } else { "" };
         let prefix = format!("{guard}{}", plugin.replace('-', "_"));
         Self {
@@ -76,7 +77,7 @@ impl Report {
         }
     }
 
-    /// Records whether the latest pass over a key failed for lack of a permission.
+    /// Records whether the latest reconcile of `key` failed because of a missing permission.
     pub(super) fn record_pass(&self, controller: &'static str, key: &dyn Debug, denial: Option<&str>) {
         let mut denials = self.denials.lock();
         if denials.is_empty() && denial.is_none() {
@@ -91,12 +92,13 @@ impl Report {
 }
 
 impl Monitor {
-    /// The health of each plugin, by name. A standby is healthy; a plugin that waits for its restart or lacks a permission is not.
+    /// Returns each plugin's name and health. A standby is healthy. A plugin that is waiting to restart or
+    /// lacks a permission is unhealthy.
     pub fn health(&self) -> Vec<(String, Health)> {
         self.all().into_iter().map(|(name, state)| (name, state.health())).collect()
     }
 
-    /// Appends, in Prometheus' text format, which plugins run here, how often they were restarted, and their own metrics.
+    /// Appends each plugin's running state, restart count and custom metrics in the Prometheus text format.
     pub fn write_metrics(&self, text: &mut String) {
         let (running, restarts) = (Family::<Labels, Gauge>::default(), Family::<Labels, Counter>::default());
         for (name, state) in self.all() {
@@ -104,7 +106,7 @@ impl Monitor {
             running.get_or_create(&labels).set(i64::from(report.is_some()));
             restarts.get_or_create(&labels).inc_by(state.restarts.get());
             let mut own = String::new();
-            // A metric that cannot be encoded must not spoil those of the others.
+            // An encoding error must not corrupt the metrics of other plugins.
             if report.is_some_and(|report| encode_registry(&mut own, &report.metrics.lock()).is_ok()) {
                 text.push_str(&own);
             }
@@ -116,8 +118,8 @@ impl Monitor {
         let _ = encode_registry(text, &registry);
     }
 
-    /// Appends `workqueue_*` and the [standard metrics](super::Context::register_standard_metric) of the plugins whose names are
-    /// chosen. Answers whether one of them runs here.
+    /// Appends `workqueue_*` and the [standard metrics](super::Context::register_standard_metric) of the
+    /// plugins selected by `is_chosen`. Returns whether any of them is running in this process.
     pub fn write_standard_metrics(&self, is_chosen: &dyn Fn(&str) -> bool, text: &mut String) -> bool {
         let (mut queues, mut is_running) = (BTreeMap::new(), false);
         for (plugin, state) in self.all() {

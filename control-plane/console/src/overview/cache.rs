@@ -1,4 +1,4 @@
-//! Read access to the watch cache during one survey.
+//! Read access to the watch cache during one scan for cluster problems.
 
 use std::{
     cell::{Cell, OnceCell},
@@ -17,7 +17,7 @@ use super::{
 
 /// The objects that a rule can look up.
 pub(super) trait Objects {
-    /// The objects in a namespace, or in all if it is empty.
+    /// Lists the objects in `namespace`, or in all namespaces if it is empty.
     fn list(&self, kind: Kind, namespace: &str) -> Vec<Arc<Encoded>>;
 
     fn get(&self, kind: Kind, namespace: &str, name: &str) -> Option<Arc<Encoded>>;
@@ -26,7 +26,7 @@ pub(super) trait Objects {
     fn is_missing(&self, kind: Kind, namespace: &str, name: &str) -> bool;
 }
 
-/// Events by the namespace and UID of their object, newest first.
+/// Events keyed by the involved object's namespace and UID, newest first.
 type Events = HashMap<(String, String), Vec<Arc<Encoded>>>;
 
 pub(super) struct Cache<'a> {
@@ -40,7 +40,8 @@ impl<'a> Cache<'a> {
         Self { registry, polls_left: Cell::new(FILL_POLLS_MAX), events: OnceCell::new() }
     }
 
-    /// Blocks briefly for a cache that is filled on first use, so that a single request gets a complete answer.
+    /// Returns a cache snapshot, blocking briefly while a lazily filled cache syncs, so that the first
+    /// response is complete.
     pub(super) fn filled(&self, resource: &GroupVersionResource) -> Option<Snapshot> {
         loop {
             if let Some(snapshot) = self.registry.cached(resource) {
@@ -51,7 +52,8 @@ impl<'a> Cache<'a> {
         }
     }
 
-    /// The message of the newest Event on a topic. Events in other namespaces are ignored: any tenant can write those.
+    /// Returns the message of the newest Event that matches `topic`. Ignores Events in other namespaces,
+    /// because any tenant could have written them.
     pub(super) fn event(&self, namespace: &str, topic: &Topic) -> Option<String> {
         let events = self.events.get_or_init(|| {
             let mut by_object = Events::new();
@@ -69,7 +71,8 @@ impl<'a> Cache<'a> {
         events
             .filter(|event| event.fields.get("reason") == Some(topic.reason))
             .filter_map(|event| Some(text(&event.tree().ok()?["message"]).to_owned()))
-            // All probes share one reason, and a readiness probe restarts nothing.
+            // All probe failures share one Event reason. Skip readiness probes, which never restart a
+            // container.
             .find(|message| !message.contains("Readiness probe"))
     }
 }

@@ -1,33 +1,34 @@
-//! The bounds and thresholds of the overview.
+//! Limits and thresholds for the overview.
 
 use std::time::Duration;
 
-/// A survey answers all who ask for at least this long.
+/// Minimum time for which a survey result is cached.
 pub(super) const SURVEY_REUSE_MIN: Duration = Duration::from_secs(1);
-/// It is also reused for this many times as long as it took, so that open consoles cost at most a tenth of a core.
+/// The result of a survey (a scan of the cluster for problems) is cached for this many times as long as the
+/// survey took. This limits surveys to a tenth of a CPU core.
 pub(super) const SURVEY_REUSE_FACTOR: u32 = 10;
-/// Most problems that a survey keeps of one namespace, so that one tenant does not hide those of the others.
+/// Maximum problems per namespace in a survey, so that one tenant cannot hide the problems of others.
 pub(super) const PROBLEMS_PER_NAMESPACE_MAX: usize = 200;
-/// Most problems that a survey keeps.
+/// Maximum problems in a survey.
 pub(super) const PROBLEMS_MAX: usize = 10_000;
-/// Most problems in an answer.
+/// Maximum problems in a response.
 pub(super) const PROBLEMS_SHOWN_MAX: usize = 100;
-/// Of these, so many of each namespace are shown before further ones of any.
+/// Number of problems per namespace that get priority when a response is truncated.
 pub(super) const PROBLEMS_SHOWN_PER_NAMESPACE_MIN: usize = 5;
-/// Most nodes in an answer; those with problems come first, then the busiest.
+/// Maximum nodes in a response. Nodes with problems come first, then the busiest.
 pub(super) const NODES_SHOWN_MAX: usize = 24;
-/// Most questions that one request asks the authorizer, which may be a webhook.
+/// Maximum authorization checks per request. The authorizer may be a webhook.
 pub(super) const AUTHORIZATIONS_MAX: usize = 2000;
-/// Most ConfigMaps and Secrets that are named as used by the pods of a problem.
+/// Maximum ConfigMap and Secret references listed for a problem.
 pub(super) const USES_MAX: usize = 8;
-/// Most characters of a cause, which quotes messages that anybody may have written.
+/// Maximum length of a problem's cause, which quotes untrusted messages.
 pub(super) const CAUSE_CHARS_MAX: usize = 400;
 
 /// Seconds that a pod may take to start and become ready before it is reported.
 pub(super) const START_GRACE_S: i64 = 120;
-/// Seconds that a pod may wait for a node: a new claim is bound in less.
+/// Seconds that a pod may stay unscheduled before it is reported, long enough to bind a new claim.
 pub(super) const SCHEDULING_GRACE_S: i64 = 15;
-/// Seconds for which a container that runs again still counts as crashing.
+/// Seconds for which a restarted container still counts as crashing.
 pub(super) const CRASH_MEMORY_S: i64 = 120;
 /// Seconds past its deletion timestamp after which an object counts as stuck.
 pub(super) const DELETION_GRACE_S: i64 = 120;
@@ -35,15 +36,17 @@ pub(super) const DELETION_GRACE_S: i64 = 120;
 pub(super) const BACKUP_GRACE_S: i64 = 3600;
 /// Seconds for which a failed Job is reported.
 pub(super) const JOB_MEMORY_S: i64 = 24 * 3600;
-/// Percent of a disk or volume at which it is reported, and at which that is critical.
+/// Warning and critical thresholds for disk and volume usage, in percent.
 pub(super) const FULL_PERCENT: (f64, f64) = (90.0, 97.0);
-/// Log entries that a server may be behind the leader.
+/// Maximum log entries by which a server may lag the leader before it is reported.
 pub(super) const LAG_ENTRIES_MAX: u64 = 5000;
-/// Seconds before a new object is checked for mistakes: the objects that it refers to may be applied after it.
+/// Seconds before a new object is checked for misconfiguration, because the objects that it references may be
+/// applied later.
 pub(super) const CONFIGURATION_GRACE_S: i64 = 20;
-/// Most Services without endpoints, per namespace, whose selector is compared with every pod there.
+/// Maximum number of Service selectors checked per namespace. Only Services without endpoints are checked,
+/// and each check compares the selector with every pod in the namespace.
 pub(super) const SELECTORS_PER_NAMESPACE_MAX: usize = 200;
-/// Time between two checks of a cache that is being filled.
+/// Poll interval while waiting for a cache to fill.
 pub(super) const FILL_POLL: Duration = Duration::from_millis(10);
-/// Most such checks in one survey. A cache that takes longer is read by a later survey.
+/// Maximum cache polls per survey. A cache that takes longer to fill is read by a later survey.
 pub(super) const FILL_POLLS_MAX: u32 = 100;

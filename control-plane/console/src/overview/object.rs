@@ -1,4 +1,5 @@
-//! The parts of an object that the rules read. The rest, such as `managedFields` and templates, is skipped by the parser.
+//! The parts of an object that the rules read. The rest, such as `managedFields` and templates, is skipped by
+//! the parser.
 
 use jiff::Timestamp;
 use registry::Encoded;
@@ -70,12 +71,12 @@ impl Object {
         kind.named(&self.metadata.namespace, &self.metadata.name)
     }
 
-    /// The condition of this type, if it has this status.
+    /// Returns the condition with the given type and status, if any.
     pub(super) fn condition(&self, kind: &str, status: &str) -> Option<&Value> {
         items(&self.status["conditions"]).find(|one| one["type"] == kind && one["status"] == status)
     }
 
-    /// A counter of the status; those that are 0 are left out there.
+    /// Reads a status counter. An omitted counter is 0.
     pub(super) fn count(&self, field: &str) -> u64 {
         self.status[field].as_u64().unwrap_or(0)
     }
@@ -98,7 +99,7 @@ pub(super) fn time(value: &Value) -> Option<Timestamp> {
     value.as_str()?.parse().ok()
 }
 
-/// Seconds from a time until now; 0 if there is no such time.
+/// Returns the seconds elapsed since `time`, or 0 if it is `None`.
 pub(super) fn age_s(time: Option<Timestamp>, now: Timestamp) -> i64 {
     time.map_or(0, |time| now.as_second() - time.as_second())
 }

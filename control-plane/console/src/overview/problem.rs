@@ -1,4 +1,4 @@
-//! What the rules of the overview produce.
+//! The problem types produced by the overview rules.
 
 use std::borrow::Cow;
 
@@ -81,7 +81,7 @@ impl AnyKind {
     }
 }
 
-/// Names an object.
+/// A reference to an object.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 pub(super) struct Reference {
     #[serde(flatten)]
@@ -97,7 +97,7 @@ impl std::fmt::Display for Reference {
     }
 }
 
-/// How urgent a problem is. The order is that of the page.
+/// The severity of a problem, in display order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) enum Severity {
@@ -105,36 +105,37 @@ pub(super) enum Severity {
     Warning,
 }
 
-/// One thing that is wrong.
+/// A problem detected in the cluster.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Problem {
     pub(super) severity: Severity,
-    /// The rule that found it, in one word.
+    /// The one-word identifier of the rule that detected the problem.
     pub(super) reason: &'static str,
-    /// What is wrong, in a sentence.
+    /// A one-sentence description.
     pub(super) summary: String,
-    /// Why, in a sentence; empty if that is not known.
+    /// A one-sentence cause, or empty if unknown.
     pub(super) cause: String,
     pub(super) since: Option<Timestamp>,
-    /// What it is about, unless that is a server.
+    /// The affected object, or `None` for a server problem.
     pub(super) object: Option<Reference>,
-    /// One of the pods that have it.
+    /// The name of one affected pod.
     pub(super) pod: Option<String>,
-    /// The ConfigMaps and Secrets of that pod: a change of these may be the cause, too.
+    /// The ConfigMaps and Secrets that `pod` uses. A change to one of them may also be the cause.
     pub(super) uses: Vec<Reference>,
-    /// What it was read from. Only those who may list all of these in its namespace see it.
+    /// The kinds that the problem was derived from. A caller must be able to list all of them in the
+    /// problem's namespace to see it.
     #[serde(skip)]
     pub(super) sources: Vec<AnyKind>,
-    /// The Events that may add to the cause.
+    /// Selects Events that may give more detail about the cause.
     #[serde(skip)]
     pub(super) topic: Option<Topic>,
-    /// The newest message on that topic, for callers who may list Events.
+    /// The newest Event message for `topic`, shown to callers who can list Events.
     #[serde(skip)]
     pub(super) event: Option<String>,
 }
 
-/// Selects the warning Events of one object that have one reason.
+/// Selects warning Events by involved object and reason.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Topic {
     pub(super) uid: String,
@@ -142,7 +143,7 @@ pub(super) struct Topic {
 }
 
 impl Problem {
-    /// A problem of a server, which is shown to those who may see the nodes.
+    /// Creates a server problem, visible to callers who can list nodes.
     pub(super) fn of_server(severity: Severity, reason: &'static str, summary: String) -> Self {
         let (cause, uses, sources) = (String::new(), Vec::new(), vec![Kind::NODE.any()]);
         Self {
@@ -160,7 +161,7 @@ impl Problem {
         }
     }
 
-    /// A problem that was read from the object itself.
+    /// Creates a problem derived only from the object itself.
     pub(super) fn of(object: Reference, severity: Severity, reason: &'static str, summary: String) -> Self {
         Self {
             sources: vec![object.kind.clone()],
@@ -182,7 +183,7 @@ impl Problem {
     }
 }
 
-/// A cause as it is kept.
+/// Trims a cause and truncates it to `CAUSE_CHARS_MAX` characters.
 pub(super) fn shortened(cause: &str) -> String {
     let mut characters = cause.trim().chars();
     let mut short: String = characters.by_ref().take(CAUSE_CHARS_MAX).collect();

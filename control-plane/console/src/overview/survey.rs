@@ -1,4 +1,4 @@
-//! One pass of all rules over the watch cache. It knows no caller.
+//! A survey: one pass of all rules over the watch cache, independent of any caller.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -21,11 +21,11 @@ use super::{
 };
 
 const WORKLOADS: [Kind; 4] = [Kind::DEPLOYMENT, Kind::STATEFUL_SET, Kind::DAEMON_SET, Kind::JOB];
-/// Of these only the deletions are looked at.
+/// Kinds besides pods and workloads that are checked for stuck deletions.
 const DELETABLE: [Kind; 3] = [Kind::NAMESPACE, Kind::CLAIM, Kind::VOLUME];
 
-/// The kinds whose caches must be filled first. That of Events is started only when a problem needs it, and that of Secrets
-/// stays empty while a key service is down.
+/// Returns the kinds whose caches must be filled before a survey. Excludes Events, which are cached on
+/// demand, and Secrets, whose cache stays empty while a KMS provider is down.
 pub(super) fn needed() -> Vec<Kind> {
     let read = [
         Kind::POD,
@@ -39,23 +39,23 @@ pub(super) fn needed() -> Vec<Kind> {
     read.into_iter().chain(WORKLOADS).chain(DELETABLE).chain(checked).collect()
 }
 
-/// All that is wrong in the cluster, at one moment.
+/// A snapshot of all problems in the cluster.
 #[derive(Debug, Default)]
 pub(super) struct Survey {
-    /// The most urgent first. An object may have several; the first says most.
+    /// Sorted by severity. If an object has several problems, the first is the most informative.
     pub(super) problems: Vec<Problem>,
-    /// How many problems there are of each namespace, also those that were not kept.
+    /// Problem count by namespace, including problems dropped because of limits.
     pub(super) problem_counts: HashMap<String, usize>,
-    /// Pods that have not ended, and how many of them fail, by namespace.
+    /// Counts of non-terminated and failing pods, by namespace.
     pub(super) pods: HashMap<String, (usize, usize)>,
     pub(super) nodes: Vec<Node>,
-    /// All nodes, and those that are ready.
+    /// Total and ready node counts.
     pub(super) node_counts: (usize, usize),
     pub(super) control_plane: ControlPlane,
 }
 
 impl Survey {
-    /// Blocks for as long as it takes to read every pod once.
+    /// Runs a survey. Blocks while it scans every pod.
     pub(super) fn take(
         registry: &Registry,
         control_plane: ControlPlane,
@@ -107,7 +107,7 @@ impl Survey {
             problem.event = event.as_deref().map(shortened);
             problem.uses = problem.pod.as_ref().map(|pod| uses(problem.namespace(), pod)).unwrap_or_default();
         }
-        // Stable, so causes stay before their effects: servers, nodes, rollouts, pods.
+        // The sort is stable, so causes stay ahead of their effects: servers, nodes, rollouts, pods.
         survey.problems.sort_by_key(|problem| problem.severity);
         survey
     }
@@ -149,7 +149,7 @@ impl Survey {
         }
     }
 
-    /// Gives the faults by workload, and the number of pods by node.
+    /// Returns faults by workload and pod counts by node.
     fn read_pods<'a>(
         &mut self,
         pods: Option<&'a Snapshot>,

@@ -1,4 +1,4 @@
-//! Makes a plan true: Jobs, status, events.
+//! Applies a CronJob plan: Jobs, status and events.
 
 use client::{
     Error, ObjectKey,
@@ -29,7 +29,8 @@ impl Controller {
             self.created.note(&key, refs::revision(&made.metadata));
             plan.status.active.get_or_insert_default().push(reference(&made));
         }
-        // After the Job: its name makes a repetition harmless, a forgotten Job would be lost.
+        // Write the status after creating the Job. The Job's deterministic name makes a retry harmless,
+        // whereas writing the status first could lose a run.
         if cron.status.as_ref() != Some(&plan.status) {
             let changed = CronJob { status: Some(plan.status.clone()), ..cron.clone() };
             let written = self.client.update_status(&changed).await?;
@@ -38,7 +39,7 @@ impl Controller {
         Ok(plan.recheck.map_or(After::Change, After::Delay))
     }
 
-    /// Answers the new Job; `None` if it was there already.
+    /// Creates the Job. Returns `None` if it already exists.
     async fn create(&self, cron: &CronJob, job: &Job) -> Result<Option<Job>, Error> {
         match self.client.create(job).await {
             Ok(made) => {

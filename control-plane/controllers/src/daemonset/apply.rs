@@ -1,4 +1,4 @@
-//! Makes a plan true: revisions, pods, status.
+//! Applies a DaemonSet plan: revisions, pods and status.
 
 use client::{Error, ObjectKey, clock, driver::After, refs};
 use k8s_openapi::api::{
@@ -38,7 +38,9 @@ impl Controller {
         Ok(recheck(&pods, spec.min_ready_seconds.unwrap_or(0)))
     }
 
-    /// The caches are read under the lock, so a change that comes later reopens its node afterwards.
+    /// Collects the nodes and pods needed for planning. The caches are read while the survey lock is held, so
+    /// that a concurrent change is not lost: its handler runs afterward and marks the node to be examined
+    /// again.
     fn examine(&self, key: &ObjectKey, set: &DaemonSet, hash: &str) -> Examined {
         let (uid, mut surveys) = (refs::uid(set), self.surveys.lock());
         let mut survey = surveys.remove(key).filter(|survey| survey.is_of(set, hash)).unwrap_or_else(|| {
@@ -58,7 +60,7 @@ impl Controller {
     }
 }
 
-/// A pod that can only go to this node.
+/// Builds a pod that is pinned to the node by node affinity.
 fn new_pod(set: &DaemonSet, node: &str, hash: &str) -> KubePod {
     let template = set.spec.template.clone();
     let mut pod = from_template(set, &template);

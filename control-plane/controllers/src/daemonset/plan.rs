@@ -1,4 +1,4 @@
-//! Which nodes get a pod, which pods go, and how an update proceeds. Pure.
+//! Decides which nodes get a pod, which pods are deleted, and how an update proceeds. Performs no I/O.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -17,7 +17,7 @@ use crate::{
     pods::{self, Pod, number},
 };
 
-/// Taints that do not keep daemons away, with their effects.
+/// The keys and effects of the taints that all DaemonSet pods tolerate.
 const TOLERATED: [(&str, &str); 6] = [
     ("node.kubernetes.io/not-ready", "NoExecute"),
     ("node.kubernetes.io/unreachable", "NoExecute"),
@@ -28,7 +28,7 @@ const TOLERATED: [(&str, &str); 6] = [
 ];
 const NETWORK_UNAVAILABLE: &str = "node.kubernetes.io/network-unavailable";
 
-/// What to do.
+/// The actions for one reconcile of a DaemonSet.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
     /// Nodes that need a pod.
@@ -37,33 +37,33 @@ pub(super) struct Plan {
     pub(super) status: DaemonSetStatus,
 }
 
-/// Nodes that are left out of a plan: each fits and has one pod, which is available.
+/// Counts of the nodes that need no planning: each is eligible and has exactly one pod, which is available.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Settled {
     pub(super) nodes: usize,
-    /// Those whose pod is of the present revision.
+    /// The number of these nodes whose pod has the current revision.
     pub(super) updated: usize,
 }
 
-/// What a node allows a pod of the set.
+/// Whether a DaemonSet pod can be scheduled on a node, and whether it can keep running there.
 pub(super) struct Fit {
     may_stay: bool,
     pub(super) may_run: bool,
 }
 
-/// `tolerations` are those of [`tolerations`].
+/// Evaluates a node's eligibility. `tolerations` must come from [`tolerations`].
 pub(super) fn fits(set: &DaemonSet, tolerations: &[Toleration], node: &Node) -> Fit {
     let selected = set.spec.template.spec.as_ref().is_none_or(|s| fit::selects(s, node));
     let may_stay = selected && fit::tolerates_all(tolerations, node, &["NoExecute"]);
     Fit { may_stay, may_run: may_stay && fit::tolerates_all(tolerations, node, &["NoSchedule"]) }
 }
 
-/// The hash of a pod's revision, or empty.
+/// Returns the pod's revision hash, or an empty string.
 pub(super) fn hash_of(pod: &Pod) -> &str {
     pod.labels().and_then(|labels| labels.get(history::HASH_LABEL)).map_or("", String::as_str)
 }
 
-/// All tolerations of a pod of this set.
+/// Returns all tolerations for this DaemonSet's pods.
 pub(super) fn tolerations(set: &DaemonSet) -> Vec<Toleration> {
     let spec = set.spec.template.spec.as_ref();
     let mut all = spec.and_then(|s| s.tolerations.clone()).unwrap_or_default();
@@ -80,7 +80,7 @@ pub(super) fn tolerations(set: &DaemonSet) -> Vec<Toleration> {
     all
 }
 
-/// The node a pod is on, or is meant for.
+/// Returns the node that a pod is bound to or targets.
 pub(super) fn node_of(pod: &Pod) -> &str {
     let bound = pods::node_name(pod);
     if !bound.is_empty() {
@@ -96,7 +96,7 @@ pub(super) fn node_of(pod: &Pod) -> &str {
         .map_or("", String::as_str)
 }
 
-/// The bounds of an update: how many nodes may miss their pod, and how many may have two.
+/// Returns `maxUnavailable` and `maxSurge` as node counts, or `None` for the `OnDelete` strategy.
 pub(super) fn update_bounds(set: &DaemonSet, desired: usize) -> Option<(usize, usize)> {
     let strategy = set.spec.update_strategy.as_ref();
     if strategy.and_then(|s| s.type_.as_deref()) == Some("OnDelete") {
@@ -116,7 +116,7 @@ pub(super) fn update_bounds(set: &DaemonSet, desired: usize) -> Option<(usize, u
     Some(if surge == 0 && unavailable == 0 { (1, 0) } else { (unavailable, surge) })
 }
 
-/// Decides; `hash` is the present revision's.
+/// Plans one reconcile. `hash` identifies the current revision.
 pub(super) fn plan(
     set: &DaemonSet,
     nodes: &[Arc<Node>],
@@ -138,10 +138,10 @@ pub(super) fn plan(
         let own = by_node.remove(refs::name(&**node)).unwrap_or_default();
         let Fit { may_stay, may_run } = fits(set, &tolerations, node);
         let (ended, mut own): (Vec<_>, Vec<_>) = own.into_iter().partition(|p| pods::is_terminal(p));
-        // Ended pods are deleted, and replaced once they are gone.
+        // Terminated pods are deleted, and replaced once they are gone.
         let replaced_later = !ended.is_empty();
         plan.delete.extend(ended.into_iter().filter(|p| !refs::is_terminating(&**p)));
-        // The oldest of each revision counts; further ones are accidents.
+        // Keep the oldest pod of each revision. The others are duplicates.
         own.sort_by_key(|p| {
             (refs::is_terminating(&**p), p.metadata.creation_timestamp.clone(), p.metadata.name.clone())
         });
@@ -161,7 +161,7 @@ pub(super) fn plan(
         plan.delete.extend(extra.cloned());
         rollout.push((refs::name(&**node).to_owned(), new.into_iter().next(), old.into_iter().next()));
     }
-    // Pods meant for nodes that are gone; those bound to them are the pod collector's.
+    // Delete unbound pods that target deleted nodes. The pod garbage collector handles bound pods.
     let lost = by_node.into_values().flatten();
     plan.delete.extend(lost.filter(|p| pods::node_name(p).is_empty() && !refs::is_terminating(&**p)));
     update(set, rollout, &counts, min_ready, now, &mut plan);
@@ -173,7 +173,7 @@ pub(super) fn plan(
 
 type OnNode = (String, Option<Arc<Pod>>, Option<Arc<Pod>>);
 
-/// Replaces pods of older revisions as far as the strategy allows.
+/// Replaces outdated pods within the limits of the update strategy.
 fn update(
     set: &DaemonSet,
     nodes: Vec<OnNode>,
@@ -192,7 +192,7 @@ fn update(
             Some(new) if available(&new) => plan.delete.push(old),
             Some(_) => {}
             None if !available(&old) => {
-                // It serves nobody: replacing it costs nothing.
+                // The old pod is unavailable, so replacing it does not reduce availability.
                 if surge > 0 { plan.create.push(node) } else { plan.delete.push(old) }
             }
             None if surge > 0 && surging < surge => {

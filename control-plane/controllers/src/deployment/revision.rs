@@ -1,4 +1,4 @@
-//! Revisions: which ReplicaSet has the template, what its annotations say, and how it is named. Pure.
+//! ReplicaSet revisions: template matching, annotations and naming. Performs no I/O.
 
 use std::collections::BTreeMap;
 
@@ -31,13 +31,13 @@ const NOT_INHERITED: [&str; 8] = [
 ];
 pub(super) type Annotations = BTreeMap<String, String>;
 
-/// Whether the ReplicaSet has the Deployment's template, the hash label aside.
+/// Returns whether the ReplicaSet has the Deployment's template, ignoring the hash label.
 pub(super) fn has_template(set: &ReplicaSet, template: &PodTemplateSpec) -> bool {
     let own = set.spec.template.as_ref();
     own.is_some_and(|own| is_same(own, template))
 }
 
-/// The number in an annotation.
+/// Parses an annotation as an integer.
 pub(super) fn number(annotations: Option<&Annotations>, key: &str) -> Option<i64> {
     annotations?.get(key)?.parse().ok()
 }
@@ -47,7 +47,7 @@ pub(super) fn revision(set: &ReplicaSet) -> i64 {
     number(set.metadata.annotations.as_ref(), REVISION).unwrap_or(0)
 }
 
-/// Annotations of the newest ReplicaSet: what it inherits, its revision, and those it had before.
+/// Sets the new ReplicaSet's inherited annotations, revision and revision history.
 pub(super) fn annotate(set: &mut ReplicaSet, deployment: &Deployment, newest: i64) {
     let annotations = set.metadata.annotations.get_or_insert_default();
     for (key, value) in deployment.metadata.annotations.iter().flatten() {
@@ -76,14 +76,14 @@ fn lengthened(history: &str, revision: &str) -> String {
     revisions.join(",")
 }
 
-/// Annotations that remember what the Deployment's size was when the ReplicaSet was sized.
+/// Annotates a ReplicaSet with the Deployment's desired and maximum replicas at the time of scaling.
 pub(super) fn annotate_size(set: &mut ReplicaSet, desired: i32, max: i32) {
     let annotations = set.metadata.annotations.get_or_insert_default();
     annotations.insert(DESIRED_REPLICAS.to_owned(), desired.to_string());
     annotations.insert(MAX_REPLICAS.to_owned(), max.to_string());
 }
 
-/// A ReplicaSet for the Deployment's present template, of size 0 and without annotations.
+/// Builds a ReplicaSet for the Deployment's current template, with zero replicas and no annotations.
 pub(super) fn new_set(deployment: &Deployment) -> ReplicaSet {
     let spec = &deployment.spec;
     let collisions = deployment.status.as_ref().and_then(|s| s.collision_count);

@@ -1,6 +1,7 @@
 //! Proportional scaling.
 //!
-//! How a change of a Deployment's size is shared between its ReplicaSets while a rollout is under way. Pure.
+//! Distributes a change in a Deployment's replica count across its ReplicaSets during a rollout. Performs no
+//! I/O.
 
 use k8s_openapi::api::apps::v1::ReplicaSet;
 
@@ -9,15 +10,15 @@ use super::{
     rolling::{Bounds, available, by_age, size},
 };
 
-/// Whether a ReplicaSet was sized for another size of the Deployment than the present one.
+/// Returns whether the Deployment's replica count has changed since an active ReplicaSet was last scaled.
 pub(super) fn is_scaling(sets: &[ReplicaSet], bounds: Bounds) -> bool {
     let sized_for = |set: &ReplicaSet| number(set.metadata.annotations.as_ref(), DESIRED_REPLICAS);
     let active = sets.iter().filter(|set| size(set) > 0);
     active.filter_map(sized_for).any(|desired| desired != i64::from(bounds.desired))
 }
 
-/// Sizes to set, by index into `sets`; `new` is the index of the newest one. Sets whose size stays are
-/// included where their annotations must be renewed.
+/// Returns the new sizes by index into `sets`. `new` is the index of the new ReplicaSet. Unchanged
+/// ReplicaSets are included if their annotations need updating.
 pub(super) fn share(
     sets: &[ReplicaSet],
     new: Option<usize>,
@@ -40,7 +41,7 @@ pub(super) fn share(
     if recreate { Vec::new() } else { proportionally(sets, active, bounds, status_replicas) }
 }
 
-/// Whether the newest ReplicaSet is all the Deployment needs.
+/// Returns whether the new ReplicaSet has all desired replicas available.
 fn is_saturated(set: &ReplicaSet, bounds: Bounds) -> bool {
     let sized_for = number(set.metadata.annotations.as_ref(), DESIRED_REPLICAS);
     sized_for == Some(i64::from(bounds.desired))
@@ -56,7 +57,7 @@ fn proportionally(
 ) -> Vec<(usize, i32)> {
     let allowed = if bounds.desired > 0 { bounds.desired + bounds.surge } else { 0 };
     let to_add = allowed - super::rolling::total_size(active.iter().map(|i| &sets[*i]));
-    // The biggest first; among equals the newest gains first and the oldest loses first.
+    // Largest first. On a tie, the newest scales up first and the oldest scales down first.
     active.sort_by_key(|i| by_age(&sets[*i]));
     if to_add > 0 {
         active.reverse();
@@ -72,14 +73,14 @@ fn proportionally(
         added = added.saturating_add(share);
         sizes.push((i, size(&sets[i]).saturating_add(share)));
     }
-    // What rounding left over goes to the biggest.
+    // The rounding remainder goes to the largest ReplicaSet.
     if let Some((_, first)) = sizes.first_mut() {
         *first = first.saturating_add(to_add.saturating_sub(added)).max(0);
     }
     sizes
 }
 
-/// By how much a ReplicaSet should grow or shrink to keep its part of the whole.
+/// Returns the change in replicas that preserves a ReplicaSet's proportion.
 fn share_of(set: &ReplicaSet, bounds: Bounds, status_replicas: i32) -> i32 {
     if bounds.desired == 0 {
         return -size(set);
@@ -97,7 +98,7 @@ mod tests {
 
     use super::*;
 
-    /// Name, size, available, desired and maximal size of the Deployment when it was sized.
+    /// Each row has the name, replicas, available replicas, and the desired and maximum replica annotations.
     fn sets(rows: &[(&str, i32, i32, i32, i32)]) -> Vec<ReplicaSet> {
         let set = |(name, size, available, desired, max): &(&str, i32, i32, i32, i32)| {
             serde_json::from_value(json!({

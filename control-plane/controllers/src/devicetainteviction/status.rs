@@ -1,4 +1,4 @@
-//! The condition `EvictionInProgress` of DeviceTaintRules.
+//! Maintains the `EvictionInProgress` condition on DeviceTaintRules.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -24,23 +24,23 @@ use crate::{
 };
 
 const IN_PROGRESS: &str = "EvictionInProgress";
-/// The API takes no more conditions.
+/// The maximum number of conditions that the API accepts.
 const CONDITIONS_MAX: usize = 8;
 
-/// How many pods each rule has evicted in this term, and the rules whose status is to be written.
+/// Per-rule eviction counts for this leadership term, and the queue of pending rule status updates.
 #[derive(Default)]
 pub(super) struct Evictions {
-    /// By the UID of the rule.
+    /// Evicted pods by rule UID.
     counts: Mutex<HashMap<String, usize>>,
     queue: Queue<ObjectKey>,
 }
 
-/// What a rule does to the cluster.
+/// The devices and pods affected by a rule.
 #[derive(Default)]
 struct Impact {
     published_devices: usize,
     allocated_devices: usize,
-    /// Namespace and name of the pods that must leave, or would have to.
+    /// The namespace and name of each pod that is pending eviction, or would be under `NoExecute`.
     pods: BTreeSet<(String, String)>,
     evicted: usize,
 }
@@ -99,7 +99,7 @@ impl Reconcile for Reporter {
         let mut conditions = rule.status.take().and_then(|status| status.conditions).unwrap_or_default();
         let before =
             conditions.iter().position(|one| one.type_ == IN_PROGRESS).map(|at| conditions.remove(at));
-        // What a rule without eviction would do is said once for each of its specs.
+        // The dry-run result of a non-evicting rule is reported once per generation.
         let is_said = before.as_ref().is_some_and(|one| one.observed_generation == rule.metadata.generation);
         if is_said && !plan::evicts(&rule) || conditions.len() >= CONDITIONS_MAX {
             return Ok(After::Change);
@@ -149,7 +149,7 @@ impl Reporter {
     }
 }
 
-/// Reasons and messages are those of kube-controller-manager.
+/// Builds the rule's condition. Reasons and messages match kube-controller-manager.
 fn condition(rule: &DeviceTaintRule, impact: &Impact, before: Option<&Condition>) -> Condition {
     let counted =
         |count: usize, one: &str, many: &str| format!("{count} {}", if count == 1 { one } else { many });

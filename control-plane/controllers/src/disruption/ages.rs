@@ -1,7 +1,8 @@
-//! For how long this controller has seen each entry of a budget's `disruptedPods`.
+//! Tracks the age of each `disruptedPods` entry on the local clock.
 //!
-//! The time in an entry comes from the clock of an API server. If that clock is two minutes behind ours, an eviction under way
-//! would look abandoned, and its share of the budget would be spent a second time.
+//! The timestamp in an entry is not used, because it comes from an API server's clock. If that clock were two
+//! minutes behind, an eviction in progress would appear abandoned, and its share of the disruption budget
+//! would be spent twice.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -10,14 +11,14 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// By the name of a pod: the time in its entry, and when that entry was first seen.
+/// Each entry's timestamp and the time it was first observed, by pod name.
 type Entries = BTreeMap<String, (Time, Instant)>;
 
 #[derive(Default)]
 pub(super) struct Ages(Mutex<BTreeMap<ObjectKey, Entries>>);
 
 impl Ages {
-    /// The ages of the entries that a budget has now. Its other entries are forgotten.
+    /// Returns the ages of the budget's current entries, and forgets removed entries.
     pub(super) fn observe(
         &self,
         budget: &ObjectKey,

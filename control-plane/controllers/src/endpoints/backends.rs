@@ -1,4 +1,4 @@
-//! What one pod offers a Service: addresses, ports, state. Pure.
+//! Resolves a pod's addresses, ports and state for a Service. Performs no I/O.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,7 +25,7 @@ pub(crate) struct Port {
     pub(crate) app_protocol: Option<String>,
 }
 
-/// The address families of a Service, by their EndpointSlice names.
+/// Returns a Service's IP families as EndpointSlice address types.
 pub(super) fn families(service: &Service) -> Vec<&'static str> {
     let families = service.spec.as_ref().and_then(|s| s.ip_families.as_ref());
     let named: Vec<&'static str> =
@@ -37,7 +37,7 @@ pub(super) fn families(service: &Service) -> Vec<&'static str> {
     if ip.contains(':') { vec!["IPv6"] } else { vec!["IPv4"] }
 }
 
-/// The pod's address in a family.
+/// Returns the pod's IP address in the given IP family.
 pub(super) fn address(pod: &Pod, family: &str) -> Option<String> {
     let status = pod.status.as_ref()?;
     let listed = status.pod_ips.iter().flatten().map(|ip| ip.ip.as_str());
@@ -45,33 +45,33 @@ pub(super) fn address(pod: &Pod, family: &str) -> Option<String> {
     all.find(|ip| ip.contains(':') == (family == "IPv6")).map(str::to_owned)
 }
 
-/// Whether the pod belongs to a Service at all.
+/// Returns whether the pod is eligible to be an endpoint.
 fn counts(pod: &Pod, with_terminating: bool) -> bool {
     !pods::is_terminal(pod) && (with_terminating || pod.metadata.deletion_timestamp.is_none())
 }
 
-/// Whether addresses count as ready although their pods are not.
+/// Returns whether the Service sets `publishNotReadyAddresses`.
 pub(super) fn publishes_not_ready(service: &Service) -> bool {
     service.spec.as_ref().and_then(|s| s.publish_not_ready_addresses) == Some(true)
 }
 
-/// Whether the Service has no address of its own.
+/// Returns whether the Service is headless (`clusterIP: None`).
 pub(super) fn is_headless(service: &Service) -> bool {
     service.spec.as_ref().and_then(|s| s.cluster_ip.as_deref()) == Some("None")
 }
 
-/// The numbers of a pod's ports, by name and protocol.
+/// A pod's port numbers, keyed by name and protocol.
 type Named<'a> = BTreeMap<(&'a str, &'a str), i32>;
 
-/// Pods by the ports that they offer a Service.
+/// A Service's pods, grouped by resolved ports.
 #[derive(Default)]
 pub(super) struct Groups<'a> {
     pub(super) by_ports: Vec<(Vec<Port>, Vec<&'a Pod>)>,
-    /// Pods beyond [`limits::SERVICE_PORTS`].
+    /// The number of pods omitted because of [`limits::SERVICE_PORTS`].
     pub(super) left_out: usize,
 }
 
-/// Groups the pods that count. The ports of the Service are resolved once for each group, not for each pod.
+/// Groups the eligible pods. The Service's ports are resolved once per group instead of once per pod.
 pub(super) fn groups<'a>(service: &Service, pods: &'a [Arc<Pod>], with_terminating: bool) -> Groups<'a> {
     let ports = service.spec.as_ref().and_then(|s| s.ports.as_deref()).unwrap_or_default();
     let mut wanted = BTreeSet::new();
@@ -97,7 +97,7 @@ pub(super) fn groups<'a>(service: &Service, pods: &'a [Arc<Pod>], with_terminati
     groups
 }
 
-/// The Service's ports with these numbers; a named port that has none is left out.
+/// Resolves the Service's target ports, omitting named ports that are not in `named`.
 fn resolved(service: &Service, named: &Named<'_>) -> Vec<Port> {
     let mut ports = Vec::new();
     for port in service.spec.iter().flat_map(|s| s.ports.iter().flatten()) {
@@ -131,14 +131,14 @@ fn named_ports(pod: &Pod) -> Named<'_> {
     named
 }
 
-/// The pod's own DNS name below a headless Service.
+/// Returns the pod's hostname if its subdomain is this Service.
 pub(super) fn hostname(service: &Service, pod: &Pod) -> Option<String> {
     let spec = pod.spec.as_ref()?;
     let below = spec.subdomain.as_deref() == Some(refs::name(service));
     spec.hostname.clone().filter(|h| below && !h.is_empty())
 }
 
-/// The pod behind an address.
+/// Builds an endpoint's `targetRef`.
 pub(super) fn target(pod: &Pod) -> ObjectReference {
     ObjectReference {
         kind: Some("Pod".to_owned()),

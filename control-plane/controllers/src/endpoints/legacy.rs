@@ -1,4 +1,4 @@
-//! The Endpoints object of a Service, for clients that do not know slices. Pure.
+//! Builds a Service's Endpoints object, for clients without EndpointSlice support. Performs no I/O.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -16,7 +16,7 @@ const MANAGER: &str = "endpoint-controller";
 const HEADLESS: &str = "service.kubernetes.io/headless";
 const OVER_CAPACITY: &str = "endpoints.kubernetes.io/over-capacity";
 
-/// The object as it should be, keeping what the server gave it.
+/// Builds the desired Endpoints, preserving server-assigned metadata.
 pub(super) fn wanted(service: &Service, selected: &[Arc<Pod>], known: Option<&Endpoints>) -> Endpoints {
     let (subsets, cut) = subsets(service, selected);
     let mut metadata = known.map(|e| e.metadata.clone()).unwrap_or_default();
@@ -91,7 +91,7 @@ fn port(port: &Port) -> EndpointPort {
     }
 }
 
-/// Whether the object is ours to delete.
+/// Returns whether this controller manages the object and it is not already being deleted.
 pub(super) fn is_managed(endpoints: &Endpoints) -> bool {
     let labels = endpoints.metadata.labels.as_ref();
     labels.and_then(|l| l.get(MANAGED_BY)).is_some_and(|m| m == MANAGER) && !refs::is_terminating(endpoints)

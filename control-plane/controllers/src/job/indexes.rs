@@ -1,4 +1,4 @@
-//! Sets of completion indexes: which are done, how that is written, and which come next. Pure.
+//! Sets of completion indexes and their text format.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -6,7 +6,7 @@ use crate::pods::Pod;
 
 pub(super) const INDEX: &str = "batch.kubernetes.io/job-completion-index";
 
-/// The index of a pod.
+/// Returns a pod's completion index.
 pub(super) fn index(pod: &Pod) -> Option<i32> {
     pod.annotation(INDEX)?.parse().ok().filter(|index| *index >= 0)
 }
@@ -14,12 +14,12 @@ pub(super) fn index(pod: &Pod) -> Option<i32> {
 /// A set of indexes, kept as ranges, because a Job may have millions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Indexes {
-    /// First and last of each range. Ranges neither overlap nor touch.
+    /// Maps the first index of each range to its last. Ranges are neither overlapping nor adjacent.
     ranges: BTreeMap<i32, i32>,
 }
 
 impl Indexes {
-    /// Reads `0-2,5`. Indexes of `limit` and above are left out; so is what is no index.
+    /// Parses text such as `0-2,5`, skipping malformed parts and indexes at or above `limit`.
     pub(super) fn parse(text: &str, limit: i32) -> Self {
         let mut indexes = Self::default();
         for part in text.split(',') {
@@ -31,12 +31,11 @@ impl Indexes {
         indexes
     }
 
-    /// Adds one.
     pub(super) fn insert(&mut self, index: i32) {
         self.insert_range(index, index);
     }
 
-    /// Adds all of another set.
+    /// Adds all indexes from another set.
     pub(super) fn extend(&mut self, others: &Self) {
         others.ranges.iter().for_each(|(first, last)| self.insert_range(*first, *last));
     }
@@ -45,7 +44,7 @@ impl Indexes {
         if first > last {
             return;
         }
-        // Ranges that overlap or touch become one.
+        // Merge overlapping and adjacent ranges.
         while let Some((other_first, other_last)) =
             self.ranges.range(..=last.saturating_add(1)).next_back().map(|(f, l)| (*f, *l))
             && other_last >= first.saturating_sub(1)
@@ -64,12 +63,12 @@ impl Indexes {
         self.ranges.is_empty()
     }
 
-    /// How many there are. Indexes are below a number of 32 bits, so the sum is, too.
+    /// Returns the number of indexes. They are all below an `i32` limit, so the sum cannot overflow.
     pub(super) fn len(&self) -> i32 {
         self.ranges.iter().map(|(first, last)| last - first + 1).sum()
     }
 
-    /// How many are in both sets.
+    /// Returns the size of the intersection.
     pub(super) fn common(&self, others: &Self) -> i32 {
         let shared = |(first, last): (&i32, &i32)| -> i32 {
             let before = self.ranges.range(..first).next_back();
@@ -79,7 +78,7 @@ impl Indexes {
         others.ranges.iter().map(shared).sum()
     }
 
-    /// The first indexes below `limit` that are not in the set.
+    /// Returns up to `count` of the lowest indexes below `limit` that are not in the set.
     pub(super) fn free(&self, limit: i32, count: usize) -> Vec<i32> {
         let (mut found, mut next) = (Vec::new(), 0);
         for (first, last) in &self.ranges {
@@ -94,7 +93,7 @@ impl Indexes {
     }
 }
 
-/// Writes `0-2,5`.
+/// Formats the set like `0-2,5`.
 impl fmt::Display for Indexes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (at, (first, last)) in self.ranges.iter().enumerate() {

@@ -1,7 +1,7 @@
-//! Counting every finished pod exactly once. Pure.
+//! Counts every finished pod exactly once. Performs no I/O.
 //!
-//! A pod is held by a finalizer until its UID (or its index, for indexed Jobs) is in the status. Once it is
-//! released, the UID becomes a number.
+//! A pod keeps a finalizer until its UID (or its index, for Indexed Jobs) is recorded in the status. After
+//! the finalizer is removed, the UID is replaced by a counter increment.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,9 +21,9 @@ use crate::{
     pods::{self, Pod, number},
 };
 
-/// Keeps a pod until it is counted.
+/// The finalizer that blocks a pod's deletion until it is counted.
 pub(super) const FINALIZER: &str = "batch.kubernetes.io/job-tracking";
-/// How often an index failed before this pod of it, counted and ignored failures.
+/// Pod annotations with the prior counted and ignored failures of the pod's index.
 pub(super) const FAILURES: &str = "batch.kubernetes.io/job-index-failure-count";
 pub(super) const IGNORED_FAILURES: &str = "batch.kubernetes.io/job-index-ignored-failure-count";
 
@@ -35,12 +35,13 @@ pub(super) fn is_indexed(spec: &JobSpec) -> bool {
     spec.completion_mode.as_deref() == Some("Indexed")
 }
 
-/// Whether a pod that ends is replaced only after it has ended.
+/// Returns whether a terminating pod is replaced only after it has fully terminated.
 pub(super) fn replaces_late(spec: &JobSpec) -> bool {
     spec.pod_replacement_policy.as_deref() == Some("Failed") || spec.pod_failure_policy.is_some()
 }
 
-/// A pod that is deleted has failed, too, unless its end is waited for: it may never get a chance to say so.
+/// Returns whether the pod counts as failed. A terminating pod counts as failed because it may never report a
+/// final phase. The exception is a Job that waits for pods to terminate fully before replacing them.
 pub(super) fn has_failed(spec: &JobSpec, pod: &Pod) -> bool {
     match pods::phase(pod) {
         "Failed" => true,
@@ -49,30 +50,31 @@ pub(super) fn has_failed(spec: &JobSpec, pod: &Pod) -> bool {
     }
 }
 
-/// The number in an annotation that counts failures.
+/// Parses a failure count annotation, defaulting to 0.
 pub(super) fn failures(pod: &Pod, annotation: &str) -> i32 {
     let text = pod.annotation(annotation);
     text.and_then(|t| t.parse().ok()).filter(|n| *n >= 0).unwrap_or(0)
 }
 
-/// A Job and its pods as a pass finds them.
+/// The state of a Job and its pods at the start of a reconcile.
 pub(super) struct JobSnapshot<'a> {
     pub(super) spec: &'a JobSpec,
     pub(super) pods: &'a [Arc<Pod>],
     pub(super) active: Vec<Arc<Pod>>,
     pub(super) terminating: i32,
-    /// Pods that succeeded (for indexed Jobs: indexes) and that failed, with those not in the status yet.
+    /// The numbers of succeeded pods (indexes, for Indexed Jobs) and failed pods, including those not yet in
+    /// the status.
     pub(super) succeeded: i32,
     pub(super) failed: i32,
-    /// Indexes that succeeded, and those that failed for good.
+    /// The succeeded and the permanently failed indexes.
     pub(super) completed: Indexes,
     pub(super) failed_indexes: Indexes,
-    /// UIDs in the status.
+    /// The UIDs in `status.uncountedTerminatedPods`.
     uncounted: BTreeSet<String>,
 }
 
 impl<'a> JobSnapshot<'a> {
-    /// Replaces the UIDs of released pods in the status by numbers, and adds up.
+    /// Moves released pods from the status's uncounted lists to its counters, and computes the totals.
     pub(super) fn new(spec: &'a JobSpec, pods: &'a [Arc<Pod>], status: &mut JobStatus) -> Self {
         let held: BTreeSet<&str> = pods.iter().filter(|p| is_tracked(p)).map(|p| refs::uid(&**p)).collect();
         let settle = |uids: &mut Option<Vec<String>>, total: &mut Option<i32>| -> i32 {
@@ -129,14 +131,14 @@ impl<'a> JobSnapshot<'a> {
         }
     }
 
-    /// Whether the pod has an index that the Job has, if the Job has indexes.
+    /// Returns whether the pod's index is in range. Always true for non-indexed Jobs.
     fn counts(&self, pod: &Pod) -> bool {
         let completions = self.spec.completions.unwrap_or(0);
         !is_indexed(self.spec) || indexes::index(pod).is_some_and(|index| index < completions)
     }
 
-    /// The last failed pod of each index that waits for its next one. It is held until that one exists, because
-    /// it knows how often the index has failed.
+    /// Returns the last failed pod of each index that awaits a replacement. That pod carries the index's
+    /// failure count, so it keeps its finalizer until the replacement exists.
     pub(super) fn replaceable(&self) -> BTreeMap<i32, Arc<Pod>> {
         let mut last: BTreeMap<i32, Arc<Pod>> = BTreeMap::new();
         if self.spec.backoff_limit_per_index.is_none() {
@@ -157,8 +159,9 @@ impl<'a> JobSnapshot<'a> {
         last
     }
 
-    /// Notes finished pods in the status and answers those that may be released once it is written. `end` says
-    /// that the Job has ended, and whether well: then nobody waits for its pods any more.
+    /// Records finished pods in the status, and returns the pods whose finalizer can be removed once the
+    /// status is written. `end` is `Some(succeeded)` if the Job's outcome is decided, in which case
+    /// unfinished pods are returned too.
     pub(super) fn settle(
         &self,
         job: &Job,
@@ -177,7 +180,7 @@ impl<'a> JobSnapshot<'a> {
             if !over && !has_succeeded && (!has_failed || waiting.contains(uid)) {
                 continue;
             }
-            // The status names a bounded number of pods; the next pass goes on.
+            // Bound the size of the status. The next reconcile handles the rest.
             if release.len() >= limits::UNCOUNTED_PODS {
                 break;
             }
@@ -212,7 +215,7 @@ impl<'a> JobSnapshot<'a> {
     }
 }
 
-/// Whether all finished pods have become numbers.
+/// Returns whether `status.uncountedTerminatedPods` is empty.
 pub(super) fn is_settled(status: &JobStatus) -> bool {
     let lists = status.uncounted_terminated_pods.as_ref();
     lists.is_none_or(|l| l.succeeded.iter().chain(&l.failed).flatten().next().is_none())

@@ -1,6 +1,6 @@
 //! Taint-based eviction.
 //!
-//! Which pods must leave a tainted node, and when. Pure.
+//! Decides which pods to evict from a tainted node, and when. Performs no I/O.
 
 use std::{sync::Arc, time::Duration};
 
@@ -10,16 +10,17 @@ use k8s_openapi::api::core::v1::{Node, Taint};
 use super::taints::NO_EXECUTE;
 use crate::pods::Pod;
 
-/// Who leaves.
+/// The evictions for one node.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Evictions {
-    /// Now.
+    /// The pods to evict immediately.
     pub(super) now: Vec<Arc<Pod>>,
-    /// When the next one leaves.
+    /// The delay until the next eviction.
     pub(super) next: Option<Duration>,
 }
 
-/// Looks at each pod's tolerations of the node's NoExecute taints. Pods that pass `is_replaced` leave at once.
+/// Checks each pod's tolerations against the node's NoExecute taints. Pods for which `is_replaced` returns
+/// true are evicted without waiting for their tolerations to expire.
 pub(super) fn plan(
     node: &Node,
     pods: &[Arc<Pod>],
@@ -45,7 +46,7 @@ pub(super) fn plan(
     evictions
 }
 
-/// Seconds until the pod leaves; `None` if it may stay.
+/// Returns the seconds until the pod's eviction, or `None` if it tolerates the taints indefinitely.
 fn leaves_in(pod: &Pod, taints: &[&Taint], now: Timestamp) -> Option<i64> {
     let tolerations = pod.spec.as_ref().and_then(|s| s.tolerations.as_deref()).unwrap_or(&[]);
     let mut soonest: Option<i64> = None;
@@ -54,7 +55,7 @@ fn leaves_in(pod: &Pod, taints: &[&Taint], now: Timestamp) -> Option<i64> {
         if fitting.peek().is_none() {
             return Some(0);
         }
-        // Of several tolerations the shortest counts; one without a limit limits nothing.
+        // The shortest toleration applies. Tolerations without `tolerationSeconds` set no deadline.
         let Some(seconds) = fitting.filter_map(|t| t.toleration_seconds).min() else { continue };
         let since = taint.time_added.as_ref().map_or(now, |t| t.0);
         let left = (since.as_second() - now.as_second()).saturating_add(seconds.max(0));

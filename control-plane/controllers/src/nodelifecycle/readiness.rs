@@ -1,6 +1,7 @@
-//! Marks the pods of nodes that are not ready as not ready, so that Services send them nothing.
+//! Marks the pods on unready nodes as not ready, so that Services stop routing to them.
 //!
-//! It has a queue and workers of its own: when many nodes fail, none of them waits for the pods of another.
+//! Uses a separate queue and workers, so that in a mass failure, pod updates do not delay the marking of
+//! nodes.
 
 use async_trait::async_trait;
 use client::{
@@ -44,7 +45,8 @@ pub(super) fn start(context: &Context) {
     });
     context
         .controller_with_queue("pod-readiness", queue)
-        // The taint that follows the condition would bring a second pass, on pods whose change the cache does not show yet.
+        // React only to status changes. The taint update that follows a condition change would otherwise
+        // trigger a second reconcile, which would see stale pods in the cache.
         .watches(&controller.nodes, |change| {
             let old = change.old.as_deref().map(|old| &old.status);
             let new = change.new.as_deref().filter(|new| !is_ready(new) && old != Some(&new.status));
@@ -53,8 +55,11 @@ pub(super) fn start(context: &Context) {
         .run(controller);
 }
 
-/// The cache of pods may lag, and show only after the node's pass that a pod had become ready. What an agent writes after the node's
-/// last change is left alone, or the two would overwrite each other for as long as the node is not ready.
+/// Returns whether a pod change requires reconciling its node. If the pod cache lags, a ready pod may appear
+/// only after its unready node has been reconciled, so the node must be reconciled again.
+///
+/// Readiness that the node agent wrote after the node's last change is ignored. Otherwise, the agent and this
+/// controller would keep overwriting each other while the node is unready.
 fn needs_pass(node: &Node, change: &Change<Pod>) -> bool {
     let pod = change.object();
     let was_missed = || pods::is_ready(pod) && refs::revision(&pod.metadata) < refs::revision(&node.metadata);

@@ -1,7 +1,8 @@
-//! Selects the pods that are replaced early when their node is confirmed down. Pure.
+//! Selects the pods that are replaced early when their node is confirmed down. Performs no I/O.
 //!
-//! The node may only be partitioned, and then its containers keep running (invariant N1). So only pods that can run beside their
-//! replacement qualify. They are deleted gracefully, and the replacement has a new name and UID (invariant N2).
+//! The node may only be partitioned, in which case its containers keep running (invariant N1). A pod
+//! therefore qualifies only if it can run alongside its replacement. It is deleted gracefully, and the
+//! replacement has a new name and UID (invariant N2).
 
 use client::{refs, taints};
 use k8s_openapi::api::{
@@ -12,12 +13,14 @@ use k8s_openapi::api::{
 use super::taints::{NO_EXECUTE, UNREACHABLE};
 use crate::pods::{self, Pod};
 
-/// The toleration that admission adds by default.
+/// The `tolerationSeconds` that admission sets by default.
 const DEFAULT_TOLERATION_S: i64 = 300;
 
 /// Whether the pod is a stateless replica of `set` with only the default toleration.
 ///
-/// The template reveals a user's toleration that equals the default. The pod reveals changes by webhooks and later edits.
+/// Returns whether the pod may be replaced early. The ReplicaSet's template is checked to distinguish an
+/// explicit toleration from the identical default one. The pod itself is checked to detect changes made by
+/// webhooks or later edits.
 pub(super) fn is_allowed(pod: &Pod, set: &ReplicaSet) -> bool {
     let template = set.spec.template.as_ref().and_then(|template| template.spec.as_ref());
     let (Some(template), Some(spec)) = (template, &pod.spec) else { return false };

@@ -1,4 +1,4 @@
-//! What people are told: the status of an autoscaler and events about it. Reasons and messages are upstream's.
+//! Builds an autoscaler's status and events. Reasons and messages match upstream.
 
 use client::{clock::whole_seconds, events::EventType};
 use jiff::Timestamp;
@@ -8,28 +8,29 @@ use k8s_openapi::api::autoscaling::v2::{
 
 use super::plan::Decision;
 
-/// Everything that one pass has to say.
+/// The status and events produced by one reconcile.
 pub(super) struct Report {
     pub(super) now: Timestamp,
     pub(super) status: HorizontalPodAutoscalerStatus,
     pub(super) events: Vec<(EventType, &'static str, String)>,
-    /// One for each metric; one that is not known is empty, for `kubectl get` goes by their places.
+    /// One entry per metric. Unavailable metrics get an empty entry, because `kubectl get` matches them by
+    /// position.
     pub(super) metrics: Vec<MetricStatus>,
 }
 
 impl Report {
-    /// Begins with what was last said.
+    /// Starts from the autoscaler's current status.
     pub(super) fn new(autoscaler: &HorizontalPodAutoscaler, now: Timestamp) -> Self {
         let status = autoscaler.status.clone().unwrap_or_default();
         Self { now, status, events: Vec::new(), metrics: Vec::new() }
     }
 
-    /// Something that is wrong.
+    /// Adds a warning event.
     pub(super) fn warning(&mut self, reason: &'static str, message: impl Into<String>) {
         self.events.push((EventType::Warning, reason, message.into()));
     }
 
-    /// Sets a condition. Its time changes only with its status.
+    /// Sets a condition. The transition time is updated only if the status changes.
     pub(super) fn condition(&mut self, kind: &str, holds: bool, reason: &str, message: impl Into<String>) {
         let status = if holds { "True" } else { "False" };
         let conditions = self.status.conditions.get_or_insert_default();
@@ -47,33 +48,33 @@ impl Report {
         condition.message = Some(message.into());
     }
 
-    /// The size of the target is not known.
+    /// Reports a failure to read the target's scale.
     pub(super) fn no_scale(&mut self, why: &str) {
         self.warning("FailedGetScale", why);
         let message = format!("the HPA controller was unable to get the target's current scale: {why}");
         self.condition("AbleToScale", false, "FailedGetScale", message);
     }
 
-    /// The size of the target is known.
+    /// Reports that the target's scale was read.
     pub(super) fn has_scale(&mut self) {
         let message = "the HPA controller was able to get the target's current scale";
         self.condition("AbleToScale", true, "SucceededGetScale", message);
     }
 
-    /// Somebody has scaled the target to zero, which switches autoscaling off.
+    /// Reports that autoscaling is disabled because the target was scaled to zero.
     pub(super) fn disabled(&mut self) {
         let message = "scaling is disabled since the replica count of the target is zero";
         self.condition("ScalingActive", false, "ScalingDisabled", message);
     }
 
-    /// The pods of the target cannot be told.
+    /// Reports a missing, invalid or ambiguous pod selector.
     pub(super) fn bad_selector(&mut self, event: &'static str, why: &str, reason: &str, message: &str) {
         self.warning(event, why);
         self.condition("ScalingActive", false, reason, message);
         self.warning("FailedComputeMetricsReplicas", why);
     }
 
-    /// What came of a decision.
+    /// Reports the outcome of a scaling decision.
     pub(super) fn settle(&mut self, current: i32, decision: &Decision, outcome: Result<(), String>) {
         self.status.current_replicas = Some(current);
         self.status.current_metrics = Some(std::mem::take(&mut self.metrics)).filter(|all| !all.is_empty());

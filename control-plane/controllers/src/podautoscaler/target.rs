@@ -1,4 +1,4 @@
-//! What an autoscaler scales: any resource with the subresource `scale`, custom ones too.
+//! Access to an autoscaler's target: any built-in or custom resource with a `scale` subresource.
 
 use api::{
     discovery::Discovery,
@@ -10,18 +10,18 @@ use serde_json::json;
 
 use crate::discovery::group_of;
 
-/// How large a target is.
+/// The content of a target's `scale` subresource.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Size {
-    /// Replicas that it shall have.
+    /// `spec.replicas`.
     pub(super) wanted: i32,
-    /// Replicas that it has.
+    /// `status.replicas`.
     pub(super) running: i32,
-    /// Its pods.
+    /// The label selector for the target's pods.
     pub(super) selector: String,
 }
 
-/// The scale of what is named. Which version of its group is named does not matter.
+/// Resolves a reference to its `scale` subresource, ignoring the referenced API version.
 pub(super) fn find(
     kinds: &Discovery,
     namespace: &str,
@@ -33,7 +33,7 @@ pub(super) fn find(
     Ok(Target::new(kind.resource.clone(), namespace, &reference.name).subresource("scale"))
 }
 
-/// Reads the size.
+/// Reads the target's scale.
 pub(super) async fn size(client: &Client, scale: &Target) -> Result<Size, String> {
     let body = client.objects().get(scale).await.map_err(|status| status.message)?;
     let scale: Scale = decode(&body).map_err(|why| client::error::chain(&why))?;
@@ -45,7 +45,7 @@ pub(super) async fn size(client: &Client, scale: &Target) -> Result<Size, String
     })
 }
 
-/// Changes the size, whatever else has changed meanwhile.
+/// Sets the replica count without a resource version precondition.
 pub(super) async fn resize(client: &Client, scale: &Target, replicas: i32) -> Result<(), String> {
     let patch = json!({"spec": {"replicas": replicas}}).to_string().into();
     let patched = client.objects().patch(scale, PatchType::Merge, patch, client.write_options()).await;

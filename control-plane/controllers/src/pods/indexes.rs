@@ -1,4 +1,4 @@
-//! The cache of pods, and the indexes over it that several controllers read.
+//! The pod cache and the indexes that controllers share.
 
 use std::sync::Arc;
 
@@ -13,10 +13,10 @@ pub(crate) const BY_NODE: &str = "node";
 pub(crate) const IN_TRANSITION: &str = "in-transition";
 /// Index of all pods by their labels.
 const BY_LABEL: &str = "label";
-/// Index of pods without a controller by their labels.
+/// Label index for pods that have no controller.
 const ORPHANS: &str = "orphans";
 
-/// All pods.
+/// Returns the pod informer with the shared indexes.
 pub(crate) fn follow(informers: &Informers) -> Informer<Pod> {
     let pods = informers.get::<Pod>();
     pods.decode_with(super::cached::decoder());
@@ -39,12 +39,12 @@ pub(crate) fn follow(informers: &Informers) -> Informer<Pod> {
     pods
 }
 
-/// The pods of a namespace that have the required labels, by name.
+/// Returns the pods in a namespace that have the required labels, sorted by name.
 pub(crate) fn labeled(pods: &Informer<Pod>, namespace: &str, required: Option<&Labels>) -> Vec<Arc<Pod>> {
     matching(pods, BY_LABEL, namespace, required)
 }
 
-/// Those of them that have no controller.
+/// Like [`labeled`], but returns only pods without a controller.
 pub(crate) fn orphans(pods: &Informer<Pod>, namespace: &str, required: Option<&Labels>) -> Vec<Arc<Pod>> {
     matching(pods, ORPHANS, namespace, required)
 }

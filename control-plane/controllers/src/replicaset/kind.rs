@@ -1,5 +1,5 @@
-//! The two kinds that keep a number of equal pods. A ReplicationController is an older form of a ReplicaSet:
-//! it is seen as one, and its status is written back in its own words.
+//! Abstracts over ReplicaSet and its predecessor, ReplicationController. The latter is converted to a
+//! ReplicaSet for planning, and the status is converted back.
 
 use std::borrow::Cow;
 
@@ -16,17 +16,17 @@ use k8s_openapi::{
 
 use crate::packed::Workload;
 
-/// A kind that keeps a number of equal pods.
+/// A kind that maintains a number of identical pods.
 pub(super) trait Replicated: Workload {
-    /// Name in logs.
+    /// The controller name in logs.
     const NAME: &'static str;
-    /// Who reports its events.
+    /// The source component of its events.
     const COMPONENT: &'static str;
 
-    /// As a ReplicaSet.
+    /// Returns the object as a ReplicaSet.
     fn view(&self) -> Cow<'_, ReplicaSet>;
 
-    /// The object with this status; `None` if it has it already.
+    /// Returns the object with this status, or `None` if the status is unchanged.
     fn changed(&self, status: ReplicaSetStatus) -> Option<Self>;
 }
 

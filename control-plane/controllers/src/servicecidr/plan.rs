@@ -1,4 +1,4 @@
-//! Whether a range is still needed, and what its condition says. Pure.
+//! Decides whether a ServiceCIDR is still needed, and computes its condition. Performs no I/O.
 
 use std::{net::IpAddr, sync::Arc};
 
@@ -11,8 +11,9 @@ use k8s_openapi::{
 
 const READY: &str = "Ready";
 
-/// Whether one of the addresses is in this ServiceCIDR and in none that stays. Others that are being deleted do not
-/// count, or two could each go because of the other.
+/// Returns whether any address is covered only by this ServiceCIDR. Other terminating ServiceCIDRs are
+/// ignored. Otherwise, two overlapping ServiceCIDRs could both be deleted, each relying on the other to cover
+/// the address.
 pub(super) fn is_needed(
     cidr: &ServiceCIDR,
     all: &[Arc<ServiceCIDR>],
@@ -24,8 +25,8 @@ pub(super) fn is_needed(
     addresses.any(|address| covers(&own, address) && !covers(&staying, address))
 }
 
-/// The ServiceCIDR with the condition that it should have; `None` if it has it. Of those that are being deleted, only
-/// one that is still needed is to be asked about.
+/// Returns the ServiceCIDR with an updated `Ready` condition, or `None` if unchanged. Call it for a
+/// terminating range only if that range is still needed.
 pub(super) fn with_condition(cidr: &ServiceCIDR, now: Time) -> Option<ServiceCIDR> {
     let (status, reason, message) = match refs::is_terminating(cidr) {
         false => ("True", "", "Kubernetes Service CIDR is ready"),
@@ -56,7 +57,7 @@ fn ranges(cidr: &ServiceCIDR) -> impl Iterator<Item = IpNet> {
     cidr.spec.iter().flat_map(|spec| spec.cidrs.iter().flatten()).filter_map(|text| text.parse().ok())
 }
 
-/// A range does not give out the address of its network, nor in IPv4 its broadcast address.
+/// Returns whether a range can allocate the address. Network and IPv4 broadcast addresses are excluded.
 fn covers(ranges: &[IpNet], address: IpAddr) -> bool {
     let is_edge =
         |range: &IpNet| address == range.network() || address.is_ipv4() && address == range.broadcast();

@@ -1,4 +1,4 @@
-//! One numbered pod and its claims, from the templates. Pure.
+//! Builds a StatefulSet pod and its claims from the templates.
 
 use client::refs;
 use k8s_openapi::api::{
@@ -24,7 +24,7 @@ pub(super) fn claim_names(set: &StatefulSet, ordinal: i32) -> impl Iterator<Item
     templates(set).iter().map(move |template| claim_name(set, template, ordinal))
 }
 
-/// The claim that a pod needs for one template.
+/// Builds a pod's PVC from a volume claim template.
 pub(super) fn claim(
     set: &StatefulSet,
     ordinal: i32,
@@ -39,7 +39,7 @@ pub(super) fn claim(
     claim
 }
 
-/// The pod with this ordinal in a revision of the template.
+/// Builds the pod for an ordinal from the given template revision.
 pub(super) fn pod(set: &StatefulSet, template: &PodTemplateSpec, ordinal: i32, revision: &str) -> Pod {
     let mut pod = from_template(set, template);
     let name = format!("{}-{ordinal}", refs::name(set));

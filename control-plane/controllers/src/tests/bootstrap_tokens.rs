@@ -1,4 +1,4 @@
-//! What becomes of bootstrap tokens.
+//! Tests of the bootstrap signer and token cleaner.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};

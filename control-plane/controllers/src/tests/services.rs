@@ -1,4 +1,4 @@
-//! Where the pods of Services are found.
+//! Tests of Service endpoints and addresses.
 
 use std::{
     sync::{

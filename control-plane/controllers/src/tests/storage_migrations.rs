@@ -1,4 +1,5 @@
-//! A migration ends with one stored version. That an empty patch rewrites an object is tested with the registry.
+//! Tests that a CRD has only one stored version after a migration. The registry's tests verify that an empty
+//! patch rewrites an object.
 
 use api::objects::{Objects as _, Target, WriteOptions};
 use k8s_openapi::api::storagemigration::v1::StorageVersionMigration as Migration;

@@ -1,9 +1,10 @@
 //! PVC and PV protection.
 //!
-//! Claims that pods use, and volumes that are bound, stay until they are free.
+//! Blocks the deletion of claims that pods use and of bound volumes.
 //!
-//! Owns the finalizers `kubernetes.io/pvc-protection`, `pv-protection` and `vac-protection`. Admission sets them; this
-//! controller removes them from what ends and is free, and adds them to objects that are older than that admission.
+//! Owns the finalizers `kubernetes.io/pvc-protection`, `pv-protection` and `vac-protection`. Admission adds
+//! them. These controllers remove them from unused terminating objects, and add them to objects that predate
+//! the admission plugin.
 
 pub(crate) mod attributes;
 pub(crate) mod claims;
@@ -15,7 +16,7 @@ use client::{
     finalizer::{self, Cleanup},
 };
 
-/// Keeps a finalizer on the object until it is deleted and no longer in use.
+/// Keeps a finalizer on the object until the object is terminating and no longer in use.
 async fn protect<K: Object>(
     client: &Client,
     object: &K,

@@ -1,4 +1,5 @@
-//! Checks that need no types of variables: constant patterns, times and templates, and lists of one type.
+//! Validation of literals: constant regular expressions, times and format strings, and homogeneous lists and
+//! maps.
 
 use std::sync::Arc;
 
@@ -17,7 +18,7 @@ struct Literals<'c> {
     patterns: Patterns,
 }
 
-/// The faults of literals in a tree whose types are right, or its compiled patterns.
+/// Validates the literals of a type-checked tree and returns its compiled regular expressions.
 pub(super) fn check(node: &Node, tree: &Tree, checked: &Checked) -> Result<Patterns, Vec<Issue>> {
     let mut literals = Literals { tree, checked, issues: Vec::new(), patterns: Patterns::new() };
     literals.visit(node, false);
@@ -29,7 +30,7 @@ impl Literals<'_> {
         self.issues.push(Issue::new(self.tree.at(node.id), message));
     }
 
-    /// Within the arguments of `format`, lists may mix types.
+    /// Validates a subtree. `mixed` is set inside the arguments of `format`, where lists may mix types.
     fn visit(&mut self, node: &Node, mixed: bool) {
         match &node.kind {
             Kind::Literal(_) | Kind::Ident(_) => {}
@@ -84,7 +85,7 @@ impl Literals<'_> {
                 self.patterns.insert((&**text).into(), Arc::new(compiled));
             }
             Err(_) if function == "matches" => self.fault(node, "invalid matches argument".to_owned()),
-            // Said when the steps are made, as upstream does.
+            // As upstream, this error is reported when the program is planned.
             Err(_) => {}
         }
     }

@@ -1,6 +1,7 @@
 //! The type checker.
 //!
-//! Checks types before an expression runs. A wrong rule is refused when it is written, in upstream's words.
+//! Type-checks expressions before evaluation, so that an invalid rule is rejected when it is written. Error
+//! messages match those of Kubernetes.
 
 mod calls;
 mod literals;
@@ -14,11 +15,11 @@ use crate::syntax::{Fold, Id, Issue, Kind, Literal, Node, Tree, qualified};
 use crate::types::Type;
 use crate::value::Patterns;
 
-/// What the checker found out about each node.
+/// The type checker's results for each node.
 #[derive(Debug, Default)]
 pub(crate) struct Checked {
     pub types: Vec<Type>,
-    /// The overloads that a call may mean; several if arguments are dynamic.
+    /// The candidate overloads of each call. There can be several if arguments are dynamic.
     overloads: Vec<Vec<&'static Overload>>,
     pub patterns: Patterns,
 }
@@ -30,12 +31,12 @@ impl std::fmt::Debug for Overload {
 }
 
 impl Checked {
-    /// The function behind each overload that a call may mean.
+    /// Returns the function of each candidate overload of a call.
     pub fn meanings(&self, id: Id) -> impl Iterator<Item = &'static Row> {
         self.overloads[id].iter().map(|overload| overload.row)
     }
 
-    /// The functions that a call may mean, each once.
+    /// Returns the distinct candidate functions of a call.
     pub fn rows(&self, id: Id) -> Vec<&'static Row> {
         let mut rows: Vec<&'static Row> = self.meanings(id).collect();
         rows.dedup_by(|a, b| std::ptr::eq(*a, *b));
@@ -43,7 +44,7 @@ impl Checked {
     }
 }
 
-/// Checks the tree. Names with dots become one name on the way.
+/// Type-checks the tree, rewriting qualified names to single identifiers.
 pub(crate) fn check(node: &mut Node, tree: &Tree, environment: &Environment) -> Result<Checked, Vec<Issue>> {
     let mut checker = Checker {
         tree,
@@ -74,7 +75,7 @@ struct Checker<'e> {
     inference: Inference,
     types: Vec<Type>,
     overloads: Vec<Vec<&'static Overload>>,
-    /// Variables of macros, the innermost last.
+    /// The comprehension variables in scope, innermost last.
     scopes: Vec<(String, Type)>,
     issues: Vec<Issue>,
 }
@@ -116,7 +117,7 @@ impl Checker<'_> {
         self.types[node.id] = of;
     }
 
-    /// A variable, a type, or a field of something.
+    /// Checks a variable, type name or field selection.
     fn named(&mut self, node: &mut Node) {
         if let Some(name) = qualified(node) {
             if let Some(of) = self.lookup(&name) {
@@ -136,7 +137,7 @@ impl Checker<'_> {
         }
     }
 
-    /// The type of a field; optional, if the operand is.
+    /// Returns the type of a field, which is optional if the operand is.
     fn field(&mut self, id: Id, operand: &mut Node, field: &str) -> Type {
         self.check(operand);
         let operand = self.type_of(operand);
@@ -181,7 +182,7 @@ impl Checker<'_> {
         Type::list(of.unwrap_or_else(|| self.inference.variable()))
     }
 
-    /// The type of an element, or what is in it if it is written `?element`.
+    /// Returns the type of an element, unwrapping the optional for `?element`.
     fn present(&mut self, node: &Node, optional: bool) -> Type {
         let of = self.type_of(node);
         match &of {
@@ -195,7 +196,7 @@ impl Checker<'_> {
         }
     }
 
-    /// The type that covers both; dynamic if they have nothing in common.
+    /// Returns the more general of two types, or `dyn` if they are incompatible.
     fn joined(&mut self, before: Option<Type>, of: Type) -> Type {
         let Some(before) = before else { return of };
         if !self.inference.assignable(&before, &of) {
@@ -220,7 +221,7 @@ impl Checker<'_> {
         Type::map(keys, values)
     }
 
-    /// `Object{..}` and `JSONPatch{..}` of mutations.
+    /// Checks the `Object{..}` and `JSONPatch{..}` initializers used in mutations.
     fn record(&mut self, node: &mut Node) -> Type {
         let id = node.id;
         let Kind::Record { name, fields } = &mut node.kind else { return Type::Error };

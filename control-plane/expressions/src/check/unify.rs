@@ -1,22 +1,22 @@
-//! Infers types: `[]` is a list of something, until `[] + [1]` says of what.
+//! Type inference by unification. For example, `[] + [1]` resolves the element type of `[]` to `int`.
 
 use crate::limits::{INFERENCE_STEPS_MAX, TYPE_DEPTH_MAX};
 use crate::types::Type;
 
-/// Variables below are those of signatures.
+/// The first ID for inference variables. Lower IDs are the type parameters of signatures.
 const FIRST: u32 = 26;
 
-/// What is known of each variable.
+/// The current bindings of type variables.
 #[derive(Debug, Default)]
 pub(super) struct Inference {
     bindings: Vec<Option<Type>>,
-    /// What was changed since the last question, to take it back.
+    /// An undo log for the current assignability check.
     changes: Vec<(usize, Option<Type>)>,
     steps: u32,
 }
 
 impl Inference {
-    /// Whether inference was given up, because it would have taken too long.
+    /// Whether inference exceeded its step limit.
     pub fn is_exhausted(&self) -> bool {
         self.steps > INFERENCE_STEPS_MAX
     }
@@ -26,7 +26,7 @@ impl Inference {
         Type::Variable(FIRST + u32::try_from(self.bindings.len() - 1).expect("an expression has few nodes"))
     }
 
-    /// A signature with variables of its own.
+    /// Copies a signature with fresh type variables.
     pub fn instantiate(&mut self, arguments: &[Type], result: &Type) -> (Vec<Type>, Type) {
         let mut fresh: Vec<(u32, Type)> = Vec::new();
         let arguments = arguments.iter().map(|of| self.renamed(of, &mut fresh)).collect();
@@ -61,13 +61,13 @@ impl Inference {
         }
     }
 
-    /// Counts a step; false if there were too many, or if the types are too deep.
+    /// Counts a step. Returns false if the step or depth limit is exceeded.
     fn step(&mut self, depth: u16) -> bool {
         self.steps = self.steps.saturating_add(1);
         depth <= TYPE_DEPTH_MAX && !self.is_exhausted()
     }
 
-    /// The type with everything that is known of its variables. With `closed`, unknown ones are dynamic.
+    /// Substitutes all bound variables in a type. If `closed` is set, unbound ones become `dyn`.
     pub fn resolve(&mut self, of: &Type, closed: bool) -> Type {
         self.resolve_at(of, closed, 0)
     }
@@ -91,7 +91,7 @@ impl Inference {
         }
     }
 
-    /// Whether a value of one type can stand for the other. Remembers what follows for variables if so.
+    /// Whether the types are assignable. On success, keeps the resulting variable bindings.
     pub fn assignable(&mut self, a: &Type, b: &Type) -> bool {
         self.all_assignable(std::slice::from_ref(a), std::slice::from_ref(b))
     }
@@ -136,7 +136,8 @@ impl Inference {
         }
     }
 
-    /// Whether `variable` can be `of`, and whether something was known of it before.
+    /// Unifies `variable` with `of`. Returns whether that succeeded, and whether the variable was already
+    /// bound.
     fn substitute(&mut self, of: &Type, variable: &Type, depth: u16) -> (bool, bool) {
         if of == variable {
             return (true, true);
@@ -161,7 +162,7 @@ impl Inference {
         (true, false)
     }
 
-    /// Whether a type contains the variable. It must not be bound to such a type.
+    /// The occurs check: whether a type contains the variable, which then cannot be bound to it.
     fn occurs(&mut self, variable: &Type, within: &Type, depth: u16) -> bool {
         if !self.step(depth) || variable == within {
             return true;
@@ -180,7 +181,7 @@ fn is_nullable(of: &Type) -> bool {
     )
 }
 
-/// Whether `a` says as much as `b`, or less.
+/// Whether `a` is at least as general as `b`.
 pub(super) fn is_as_general(a: &Type, b: &Type) -> bool {
     match (a, b) {
         (Type::Dyn | Type::Variable(_), _) | (Type::Type(_), Type::Type(_)) => true,

@@ -1,15 +1,15 @@
-//! Estimates calls from what is known of their arguments.
+//! Static cost estimates for function calls.
 
 use super::{AUTHORIZE, Cost, LIST, PATTERN, RECORD, Range, TRAVERSAL};
 use crate::types::Type;
 
-/// What the estimate knows of an argument.
+/// Statically known properties of an argument.
 #[derive(Clone, Debug)]
 pub(super) struct Operand {
-    /// Without one, the argument may be as large as it likes.
+    /// The size range, or `None` if unbounded.
     pub size: Option<Range>,
     pub of: Type,
-    /// Size of the elements, if it is a list whose schema is known.
+    /// The element size, if the operand is a list with a known schema.
     pub elements: Option<Range>,
     /// The value of an int literal.
     pub literal: Option<i64>,
@@ -29,10 +29,10 @@ impl Operand {
     }
 }
 
-/// Cost of the call without its arguments, and size of the answer.
+/// The cost of a call, excluding its arguments, and the size of its result.
 pub(super) type Estimate = (Range, Option<Range>);
 
-/// `args` begins with the value on which the function is called, if there is one.
+/// Estimates a call. For a method, `args` starts with the receiver.
 pub(super) fn estimate(cost: Cost, args: &[Operand]) -> Estimate {
     let one = Range::exactly(1);
     let size = |at: usize| args.get(at).map_or(Range::UNKNOWN, Operand::size);
@@ -54,7 +54,7 @@ pub(super) fn estimate(cost: Cost, args: &[Operand]) -> Estimate {
         }
         Cost::Template | Cost::Parse => (read(0), None),
         Cost::ParseTwice => (size(0).scaled(2.0 * TRAVERSAL), None),
-        // Upstream estimates by what is looked for, and charges for the text.
+        // Upstream estimates by the affix's length, but charges at runtime by the receiver's.
         Cost::Affix => (read(1), None),
         Cost::Contains => (read(0).times(read(1)), None),
         Cost::Matches => (searched(), None),
@@ -93,9 +93,9 @@ pub(super) fn estimate(cost: Cost, args: &[Operand]) -> Estimate {
     }
 }
 
-/// Bytes of the pattern that is estimated for a format.
+/// The assumed pattern length of a named format, in bytes.
 const PATTERN_SIZE_ESTIMATED: f64 = 128.0;
-/// Bytes of an address.
+/// The size of an IP address in bytes.
 const ADDRESS: Range = Range { min: 4, max: 16 };
 
 fn network(text: bool, other: Range) -> Range {
@@ -125,7 +125,7 @@ fn equality(cost: Cost, args: &[Operand]) -> Range {
     Range { min: smaller.min(1), max: smaller }.scaled(TRAVERSAL)
 }
 
-/// Every element is looked at, and read if it is a text.
+/// The cost of visiting every element, including the contents of strings and bytes.
 fn traversal(target: &Operand) -> Range {
     let [of, ..] = target.of.parameters() else { return target.read() };
     let one = Range::exactly(1);
@@ -153,10 +153,10 @@ fn joined(list: &Operand, separator: Option<&Operand>) -> Range {
     separator.map_or(texts, |separator| texts.plus(separator.size().times(gaps)))
 }
 
-/// Size of a text in which `old` was replaced by `new`.
+/// The size of a string after replacing `old` with `new`.
 fn replaced(text: Range, old: Range, new: Range) -> Range {
-    // An empty text is replaced around every character. Otherwise the longest answer replaces the shortest texts by
-    // the longest ones, unless that makes it no longer.
+    // An empty `old` matches around every character. Otherwise the longest result replaces the shortest `old`
+    // with the longest `new`, unless that does not grow the string.
     let (most, kept_most) = if old.min == 0 {
         (text.max.saturating_add(1), text.max)
     } else if new.max <= old.min {

@@ -1,6 +1,6 @@
 //! Static cost estimation.
 //!
-//! The most that an expression can cost, from the sizes that its schema allows.
+//! Computes the worst-case cost of an expression from the size limits in its schema.
 
 use std::sync::Arc;
 
@@ -13,15 +13,15 @@ use crate::types::{Form, Schema, Type};
 /// Where a value comes from in the schema.
 #[derive(Clone, Debug, Default)]
 enum Origin {
-    /// Made by the expression.
+    /// Created by the expression.
     #[default]
     Nowhere,
-    /// Below something that the schema does not describe.
+    /// Nested in a value that the schema does not describe.
     Lost,
     Known(Arc<Schema>),
 }
 
-/// Sizes of keys and values of what a list or map holds.
+/// The size ranges of the keys and values of a list or map.
 #[derive(Clone, Copy, Debug)]
 struct Entries {
     is_list: bool,
@@ -39,7 +39,7 @@ struct Local {
 
 struct Estimator<'c> {
     checked: &'c Checked,
-    /// Upstream takes sizes of what it does not know from the root of the schema.
+    /// The root schema, from which upstream takes the sizes of values of unknown origin.
     root: Option<Arc<Schema>>,
     variables: &'c [(String, Type)],
     sizes: Vec<Option<Range>>,
@@ -48,7 +48,7 @@ struct Estimator<'c> {
     locals: Vec<Local>,
 }
 
-/// What evaluating the checked tree can cost.
+/// Estimates the cost range of a type-checked tree.
 pub(crate) fn estimate(node: &Node, checked: &Checked, variables: &[(String, Type)]) -> Range {
     let schema =
         |(_, of): &(String, Type)| if let Type::Schema(schema) = of { Some(schema.clone()) } else { None };
@@ -127,7 +127,7 @@ impl Estimator<'_> {
         let place = self.place(operand);
         self.places[id] = self.below(&place, |schema| match &schema.form {
             Form::Object(object) => object.field(field),
-            // `map.key` has no known size to upstream, except for the attributes of a device.
+            // Upstream treats the size of `map.key` as unknown, except for device attributes.
             Form::Map { values } if matches!(values.form, Form::Plain(Type::Dyn)) => Some(values.clone()),
             _ => None,
         });
@@ -304,7 +304,7 @@ impl Estimator<'_> {
         sum.plus(count.times(step))
     }
 
-    /// The number of variables of the loop.
+    /// Brings a comprehension's loop variables into scope and returns their count.
     fn push_variables(&mut self, fold: &Fold) -> usize {
         let entries = self.entries(&fold.range);
         let of = &self.checked.types[fold.range.id];
@@ -331,7 +331,7 @@ impl Estimator<'_> {
     }
 }
 
-/// The elements of a list, or the values of a map.
+/// Returns the schema of a list's elements or a map's values.
 fn inner(schema: &Schema) -> Option<Arc<Schema>> {
     match &schema.form {
         Form::List { items, .. } => Some(items.clone()),
@@ -340,7 +340,7 @@ fn inner(schema: &Schema) -> Option<Arc<Schema>> {
     }
 }
 
-/// Upstream counts keys as texts without a length.
+/// Returns the schema of a map's keys, which upstream treats as zero-length strings.
 fn key(schema: &Schema) -> Option<Arc<Schema>> {
     let key = || Schema { form: Form::Text, nullable: false, size_max: 0, bytes_min: 2 };
     matches!(schema.form, Form::Map { .. }).then(|| Arc::new(key()))

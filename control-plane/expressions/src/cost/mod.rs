@@ -1,5 +1,5 @@
-//! What evaluations cost, in upstream's units. Costs are estimated when an expression is written and counted while it
-//! runs; both must stay upstream's, because they decide which rules a cluster accepts.
+//! The CEL cost model, in upstream's units. Cost is estimated at compile time and tracked during evaluation.
+//! Both must match upstream, because they determine which rules a cluster accepts.
 
 mod actual;
 mod call;
@@ -12,23 +12,23 @@ pub(crate) use range::Range;
 
 /// The cost of each byte that is read.
 pub(crate) const TRAVERSAL: f64 = 0.1;
-/// The cost of each byte of a pattern.
+/// The cost per byte of a regular expression.
 pub(crate) const PATTERN: f64 = 0.25;
 /// The cost of creating a list, a map and an object.
 pub(crate) const LIST: u64 = 10;
 pub(crate) const MAP: u64 = 30;
 pub(crate) const RECORD: u64 = 40;
-/// The cost of an authorization check: an expression can afford two.
+/// The cost of an authorization check. The per-expression limit allows two.
 const AUTHORIZE: u64 = 350_000;
 
 /// How the cost of a function depends on its arguments.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Cost {
-    /// Does not.
+    /// A constant cost of 1.
     One,
-    /// `&&` and `||`: what their arguments cost.
+    /// `&&` and `||`: only the cost of the operands.
     Logic,
-    /// `?:`: the condition and the more expensive branch.
+    /// `?:`: the cost of the condition plus the more expensive branch.
     Choice,
     /// `list[index]`.
     Element,
@@ -36,13 +36,13 @@ pub(crate) enum Cost {
     Entry,
     /// `==`.
     Equal,
-    /// `!=`, and the order of texts.
+    /// `!=`, and ordering comparisons of strings or bytes.
     Compare,
-    /// `+` of texts or bytes.
+    /// Concatenation of strings or bytes.
     JoinTexts,
-    /// `+` of lists.
+    /// Concatenation of lists.
     JoinLists,
-    /// `in` a list.
+    /// `value in list`.
     Member,
     /// `bytes(text)`.
     ToBytes,
@@ -53,21 +53,21 @@ pub(crate) enum Cost {
     Contains,
     Matches,
     Find,
-    /// Looks at all elements of a list, or at a text.
+    /// Traverses a list or string.
     Traverse,
-    /// Reads the argument; the answer is as large.
+    /// Scans the argument and returns a result of the same size.
     Scan,
-    /// Reads the text it is called on; the answer is as large.
+    /// Scans the receiver string and returns a result of the same size.
     Rewrite,
     Replace,
     Split,
     Join,
     Quote,
-    /// `format`.
+    /// String formatting with `format`.
     Template,
-    /// Reads the argument.
+    /// Parses the argument.
     Parse,
-    /// Reads the argument and writes it again.
+    /// Parses the argument and formats it again.
     ParseTwice,
     ContainsIp {
         text: bool,
@@ -75,12 +75,12 @@ pub(crate) enum Cost {
     ContainsCidr {
         text: bool,
     },
-    /// `validate` of a format.
+    /// `validate` on a named format.
     Validate,
     Authorize,
     /// Parses a selector.
     Selector,
-    /// Compares two lists this many times.
+    /// A set operation. The field is the number of times that the two lists are compared.
     Sets(u8),
     Slice,
     Flatten,

@@ -1,6 +1,6 @@
-//! Ranges of costs and sizes. They saturate: what cannot be bounded is `u64::MAX`.
+//! Cost and size ranges with saturating arithmetic. `u64::MAX` means unbounded.
 
-/// The least and the most.
+/// An inclusive range.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Range {
     pub min: u64,
@@ -22,7 +22,7 @@ impl Range {
         Self { min: self.min.saturating_mul(other.min), max: self.max.saturating_mul(other.max) }
     }
 
-    /// Rounded up.
+    /// Multiplies both bounds by `factor`, rounding up.
     pub fn scaled(self, factor: f64) -> Self {
         Self { min: scale(self.min, factor), max: scale(self.max, factor) }
     }

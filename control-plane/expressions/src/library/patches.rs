@@ -1,10 +1,10 @@
-//! What mutations need to write JSON patches.
+//! JSON Patch functions for mutations.
 
 use super::{Row, row};
 use crate::cost::Cost;
 use crate::value::{Failure, Value};
 
-/// Part of every environment's table; only expressions with mutations may call it.
+/// The one function that is always registered but callable only if mutations are enabled.
 pub(crate) const MUTATIONS_ONLY: &str = "jsonpatch.escapeKey";
 
 pub(super) const ROWS: &[Row] = &[row(MUTATIONS_ONLY, &["(string) string"], Cost::Scan, |meter, args| {

@@ -1,9 +1,9 @@
-//! Addresses and networks.
+//! IP address and CIDR parsing.
 
 use std::fmt;
 use std::net::IpAddr;
 
-/// An address with the length of its prefix.
+/// An IP address with a prefix length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cidr {
     pub address: IpAddr,
@@ -39,7 +39,7 @@ fn mask(address: IpAddr, bits: u8) -> IpAddr {
     }
 }
 
-/// An address that is neither mapped from IPv4 nor has a zone.
+/// Parses an IP address, rejecting IPv4-mapped addresses and zones.
 pub(crate) fn parse_ip(text: &str) -> Result<IpAddr, String> {
     if text.contains('%') {
         return Err(format!("IP address {text:?} with zone value is not allowed"));
@@ -57,7 +57,7 @@ pub(crate) fn parse_ip(text: &str) -> Result<IpAddr, String> {
     }
 }
 
-/// As [`parse_ip`], with a prefix.
+/// Parses a CIDR, with the same restrictions as [`parse_ip`].
 pub(crate) fn parse_cidr(text: &str) -> Result<Cidr, String> {
     let wrong = |what: &str| {
         let context = "network address parse error during conversion from string";

@@ -2,14 +2,14 @@
 
 use std::cmp::Ordering;
 
-/// `1.2.3-alpha.1+build`. What follows `+` does not count.
+/// A semantic version, such as `1.2.3-alpha.1+build`. Build metadata is ignored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Version {
     pub numbers: [u64; 3],
     prerelease: Vec<Identifier>,
 }
 
-/// Numbers come before names.
+/// A prerelease identifier. Numeric identifiers sort before alphanumeric ones.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Identifier {
     Number(u64),
@@ -17,7 +17,7 @@ enum Identifier {
 }
 
 impl Version {
-    /// A version comes after its prereleases.
+    /// Compares by SemVer precedence. A release sorts after its prereleases.
     pub fn precedence(&self, other: &Self) -> Ordering {
         let released = self.prerelease.is_empty().cmp(&other.prerelease.is_empty());
         self.numbers.cmp(&other.numbers).then(released).then_with(|| self.prerelease.cmp(&other.prerelease))
@@ -38,7 +38,7 @@ fn is_identifier(text: &str) -> bool {
     text.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-')
 }
 
-/// A version with all three numbers.
+/// Parses a version, which must have major, minor and patch numbers.
 pub(crate) fn parse(text: &str) -> Result<Version, String> {
     if text.is_empty() {
         return Err("Version string empty".to_owned());
@@ -80,7 +80,7 @@ fn identifier(text: &str) -> Result<Identifier, String> {
     Ok(Identifier::Name(text.to_owned()))
 }
 
-/// Without `v` and leading zeros, and with all three numbers.
+/// Strips a `v` prefix and leading zeros, and fills in missing minor and patch numbers.
 pub(crate) fn normalized(text: &str) -> Result<String, String> {
     let text = text.strip_prefix('v').unwrap_or(text);
     let mut parts: Vec<String> = text.splitn(3, '.').map(str::to_owned).collect();

@@ -1,4 +1,4 @@
-//! URLs, as Go's `url.ParseRequestURI` reads them.
+//! URL parsing compatible with Go's `url.ParseRequestURI`.
 
 use std::collections::BTreeMap;
 
@@ -7,16 +7,16 @@ use std::collections::BTreeMap;
 pub struct Url {
     pub scheme: String,
     user: String,
-    /// With the port.
+    /// The host, including any port.
     pub host: String,
-    /// Escaped.
+    /// The percent-encoded path.
     pub path: String,
     query: String,
     fragment: String,
 }
 
 impl Url {
-    /// The values of each key of the query. What cannot be decoded is left out, as in Go.
+    /// Returns the query values by key. As in Go, undecodable pairs are skipped.
     pub fn query(&self) -> BTreeMap<String, Vec<String>> {
         let mut values: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for pair in self.query.split('&').filter(|pair| !pair.is_empty() && !pair.contains(';')) {
@@ -29,7 +29,7 @@ impl Url {
         values
     }
 
-    /// Name without brackets, and port.
+    /// Returns the host name, without IPv6 brackets, and the port.
     pub fn split_host(&self) -> (String, String) {
         let colon = self.host.rfind(':').filter(|at| !self.host[*at..].contains(']'));
         let (name, port) = colon.map_or((&self.host[..], ""), |at| (&self.host[..at], &self.host[at + 1..]));
@@ -38,7 +38,7 @@ impl Url {
     }
 }
 
-/// Whether it is a URL that a request can have: absolute, or a path from the root.
+/// Validates a request URI, which must be an absolute URL or an absolute path.
 pub(crate) fn check(text: &str) -> Result<Url, String> {
     split(text, text).map_err(|what| format!("parse {text:?}: {what}"))
 }
@@ -61,7 +61,7 @@ fn split(text: &str, original: &str) -> Result<Url, String> {
     let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
     let mut url = Url { scheme: scheme.to_lowercase(), query: query.to_owned(), ..Url::default() };
     if !rest.starts_with('/') {
-        // `mailto:someone` has no parts.
+        // An opaque URL, such as `mailto:someone`, has no host or path.
         return if scheme.is_empty() { Err("invalid URI for request".to_owned()) } else { Ok(url) };
     }
     let mut path = rest;
@@ -135,7 +135,7 @@ fn unescape(text: &str) -> Option<String> {
     Some(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-/// As it was written, if every character may stand there; otherwise escaped anew.
+/// Returns the path unchanged if it is validly encoded, and re-encodes it otherwise.
 fn escape_path(path: &str) -> String {
     let plain = |b: u8| b.is_ascii_alphanumeric() || b"-_.~$&+,/:;=@".contains(&b);
     if path.bytes().all(|b| plain(b) || b"!'()*[]%".contains(&b)) {

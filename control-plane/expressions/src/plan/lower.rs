@@ -1,4 +1,4 @@
-//! From a checked tree to steps. What does not depend on variables is computed here.
+//! Lowers a type-checked tree to executable steps, with constant folding.
 
 use std::collections::BTreeSet;
 
@@ -13,12 +13,12 @@ use crate::value::{Entries, Failure, Key, List, Map, Meter, Text, Value};
 struct Lowering<'c> {
     checked: &'c Checked,
     environment: &'c Environment,
-    /// Names of the stack's values.
+    /// The names of the local variables, by stack position.
     scopes: Vec<String>,
     meter: Meter,
 }
 
-/// Fails if a constant cannot be computed, such as `int('a')`.
+/// Lowers a tree. Fails if a constant subexpression fails, such as `int('a')`.
 pub(crate) fn lower(node: &Node, checked: &Checked, environment: &Environment) -> Result<Step, Failure> {
     Lowering { checked, environment, scopes: Vec::new(), meter: Meter::default() }.step(node)
 }
@@ -116,7 +116,8 @@ impl Lowering<'_> {
         }
         let cost = match &rows[..] {
             [row] => row.cost,
-            // Upstream does not know which function it was, unless all cost the same.
+            // With dynamic dispatch, Kubernetes cannot tell which overload ran. Use the overloads' cost model
+            // only if it is the same for all of them.
             [first, rest @ ..] if rest.iter().all(|row| row.cost == first.cost) => first.cost,
             _ => Cost::One,
         };
@@ -155,7 +156,7 @@ impl Lowering<'_> {
             else {
                 return Ok(Step::Map(entries));
             };
-            // Doubled keys fail when the map is evaluated.
+            // Duplicate keys are reported at evaluation time.
             if built.insert(key, value, &mut self.meter).is_err() {
                 return Ok(Step::Map(entries));
             }
@@ -196,8 +197,8 @@ impl Lowering<'_> {
     }
 }
 
-/// `accumulator + [x]` may change the accumulator, because the step's answer replaces it. Only macros can name it, so
-/// nothing else in the step reads it.
+/// Lets `accumulator + [x]` mutate the accumulator in place, since the step's result replaces it. Only macros
+/// can reference the accumulator, so nothing else in the step reads it.
 fn take(step: &mut Step, accumulator: usize) {
     match step {
         Step::Choose(branches) => take(&mut branches[1], accumulator),

@@ -1,4 +1,4 @@
-//! An expression ready to run: names are positions, constants are values.
+//! The executable form of an expression, with names resolved to slots and constants folded.
 
 mod fold;
 mod lower;
@@ -16,20 +16,20 @@ use crate::value::{Key, Value};
 #[derive(Debug)]
 pub(crate) enum Step {
     Constant(Value<'static>),
-    /// A variable of the environment.
+    /// A variable declared in the environment.
     Variable(usize),
-    /// A variable of a macro, by its position on the stack.
+    /// A macro-local variable, identified by its stack position.
     Local(usize),
-    /// Takes the value off the stack, so that a fold can add to it in place.
+    /// Moves a local off the stack, so that a comprehension can append to it in place.
     Take(usize),
     Select(Box<Select>),
     Index(Box<Index>),
     And(Box<[Step; 2]>),
     Or(Box<[Step; 2]>),
     Choose(Box<[Step; 3]>),
-    /// True unless the value is `false`; also for failures.
+    /// True unless the value is `false`. Errors also yield true.
     NotFalse(Box<Step>),
-    /// `value in [1, 2, 3]`.
+    /// Membership in a constant list: `value in [1, 2, 3]`.
     Among(Box<(Step, BTreeSet<Key<'static>>)>),
     /// `optional.or(optional)`, and `optional.orValue(value)`.
     Otherwise {
@@ -45,7 +45,7 @@ pub(crate) enum Step {
     /// `Name{field: value}`.
     Record(Box<(std::sync::Arc<str>, Vec<Entry>)>),
     Fold(Box<Fold>),
-    /// A name for the first value in the second one.
+    /// Binds the first step's value to a local variable for the second step.
     Bind(Box<[Step; 2]>),
 }
 
@@ -54,7 +54,8 @@ pub(crate) struct Select {
     operand: Step,
     field: Box<str>,
     kind: Selection,
-    /// The operand is no variable or field of one. Upstream counts one more.
+    /// True if the operand is neither a variable nor a field of a variable. Kubernetes charges one extra cost
+    /// unit in that case.
     fresh: bool,
 }
 
@@ -76,7 +77,7 @@ pub(crate) struct Index {
 }
 
 pub(crate) struct Call {
-    /// Functions that may be meant. The first one that takes the arguments answers.
+    /// The candidate implementations. The first that accepts the arguments produces the result.
     runs: Vec<Run>,
     cost: Cost,
     args: Vec<Step>,
@@ -102,13 +103,13 @@ pub(crate) struct Fold {
     condition: Step,
     step: Step,
     result: Step,
-    /// Whether there are two variables.
+    /// Whether this is a two-variable comprehension.
     two: bool,
 }
 
 impl Step {
-    /// Whether upstream counts one for the variable at its root. It does not where the value is a branch of `?:` or a
-    /// key.
+    /// Whether this step charges one unit for its root variable. Upstream omits that charge in `?:` branches
+    /// and index keys.
     fn pays_for_root(&self) -> bool {
         match self {
             Self::Variable(_) | Self::Local(_) => true,
@@ -126,7 +127,7 @@ impl Step {
         }
     }
 
-    /// Whether fields of it are part of the same chain to upstream.
+    /// Whether upstream treats a selection on this step as part of the same attribute chain.
     fn is_chain(&self) -> bool {
         matches!(self, Self::Variable(_) | Self::Local(_) | Self::Choose(_) | Self::Index(_))
             || matches!(self, Self::Select(select) if select.kind != Selection::Present)

@@ -1,8 +1,8 @@
-//! `fieldPath` of a rule: `.spec.replicas`, or `.labels['a.b']`.
+//! Parses a rule's `fieldPath`, such as `.spec.replicas` or `.labels['a.b']`.
 
 use serde_json::Value as Json;
 
-/// The path as faults write it; `None` if the schema has no such field.
+/// Converts a path to the form used in errors. Returns `None` if it is invalid or not in the schema.
 pub(super) fn normalize(path: &str, schema: &Json) -> Option<String> {
     let (mut rest, mut schema, mut normalized) = (path, schema, String::new());
     while !rest.is_empty() {
@@ -34,7 +34,7 @@ pub(super) fn normalize(path: &str, schema: &Json) -> Option<String> {
     Some(normalized)
 }
 
-/// Where the quote ends that begins before `text`.
+/// Returns the offset of the first unescaped single quote.
 fn closing(text: &str) -> Option<usize> {
     let mut escaped = false;
     for (at, c) in text.char_indices() {

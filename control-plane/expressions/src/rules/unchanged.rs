@@ -1,6 +1,6 @@
 //! Validation ratcheting.
 //!
-//! Finds values again in the object before, and tells whether they have changed.
+//! Correlates values with the old object and determines whether they changed.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap};
@@ -9,14 +9,14 @@ use serde_json::Value as Json;
 
 use crate::types::{Form, ListKind, Object, Schema};
 
-/// Elements of a list by the fields that identify them.
+/// The elements of a map list, indexed by their key fields.
 pub(super) struct Elements<'j> {
     names: &'j [String],
     by_key: BTreeMap<Vec<String>, &'j Json>,
 }
 
 impl<'j> Elements<'j> {
-    /// `None` if the elements cannot be identified.
+    /// Indexes a list. Returns `None` unless its list type is `map`.
     pub fn of(list: &'j Json, schema: &'j Schema) -> Option<Self> {
         let Form::List { kind: ListKind::Map(names), .. } = &schema.form else { return None };
         let mut by_key = BTreeMap::new();
@@ -28,7 +28,7 @@ impl<'j> Elements<'j> {
         Some(Self { names, by_key })
     }
 
-    /// The element with the same identity.
+    /// Returns the element with the same key.
     pub fn find(&self, element: &Json) -> Option<&'j Json> {
         self.by_key.get(&key(element, self.names)?).copied()
     }
@@ -42,15 +42,16 @@ fn key(element: &Json, names: &[String]) -> Option<Vec<String>> {
     names.iter().map(value).collect()
 }
 
-/// A value and the one it replaces, and the closest ones above them. A value that did not change may break a rule: the
-/// rule may be younger than the object.
+/// A new value paired with its old value, and the nearest ancestor that has such a pair. Used for validation
+/// ratcheting: an unchanged value is allowed to violate a rule, because the rule may be newer than the
+/// object.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Pair<'j> {
     current: Option<(&'j Json, &'j Json, &'j Schema)>,
     above: Option<(&'j Json, &'j Json, &'j Schema)>,
 }
 
-/// What was compared before, by addresses. Many rules below an unchanged list ask for the same list.
+/// Comparison results, cached by address. Many rules under an unchanged list compare the same list.
 #[derive(Default)]
 pub(super) struct Compared(RefCell<HashMap<(usize, usize), bool>>);
 
@@ -59,10 +60,10 @@ impl<'j> Pair<'j> {
         Self { current: old.map(|old| (new, old, schema)), above: None }
     }
 
-    /// The value of a field or of an entry.
+    /// Descends into a field or map entry.
     pub fn field(self, name: &str) -> Self {
         let Some((new, old, schema)) = self.current else { return self };
-        // All versions have other ones, so they say nothing.
+        // These differ between API versions, so comparing them is meaningless.
         if self.above.is_none() && matches!(name, "apiVersion" | "kind") {
             return Self::default();
         }
@@ -71,14 +72,14 @@ impl<'j> Pair<'j> {
         Self { current: below, above: self.current }
     }
 
-    /// An element of a list with the one that it replaces.
+    /// Descends into a list element and its correlated old element.
     pub fn element(self, new: &'j Json, old: Option<&'j Json>) -> Self {
         let Some((_, _, schema)) = self.current else { return self };
         let items = if let Form::List { items, .. } = &schema.form { Some(&**items) } else { None };
         Self { current: items.and_then(|items| Some((new, old?, items))), above: self.current }
     }
 
-    /// Within `allOf`, only what is above counts.
+    /// Keeps only the ancestor pair, for rules inside `allOf`.
     pub fn only_above(self) -> Self {
         Self { current: None, ..self }
     }
@@ -103,8 +104,7 @@ fn field_schema<'j>(schema: &'j Schema, name: &str) -> Option<&'j Schema> {
     }
 }
 
-/// Equality that ignores the order of lists whose elements can be identified. Fields without a schema are never the
-/// same, as upstream has it.
+/// Deep equality that ignores the order of map lists. As upstream, fields without a schema are never equal.
 fn same(new: &Json, old: &Json, schema: &Schema) -> bool {
     match (new, old) {
         (Json::Array(a), Json::Array(b)) => {

@@ -1,4 +1,4 @@
-//! Numbers, lists, maps and objects.
+//! Parsing of number, list, map and object literals.
 
 use super::lexer::Token;
 use super::parser::Parser;
@@ -6,7 +6,7 @@ use super::source::Issue;
 use super::tree::{Entry, Init, Kind, Literal};
 
 impl Parser<'_> {
-    /// A number with its sign. Its last token is not passed.
+    /// Parses a signed number without consuming its last token.
     pub(super) fn number(&mut self) -> Result<Literal, Issue> {
         let (token, at) = self.peek();
         let sign = if token == Token::Symbol("-") { "-" } else { "" };
@@ -32,7 +32,7 @@ impl Parser<'_> {
         parsed.ok_or_else(|| Issue::new(at, format!("invalid {kind} literal")))
     }
 
-    /// Expressions between commas, up to the closing symbol. Answers how many.
+    /// Parses comma-separated expressions up to `close` and returns their count.
     pub(super) fn list(&mut self, close: &'static str) -> Result<usize, Issue> {
         let mut count = 0;
         if self.take(close).is_some() {
@@ -48,7 +48,7 @@ impl Parser<'_> {
         }
     }
 
-    /// Whether another element follows the one before; a comma may stand before the end.
+    /// Consumes a separator or `close`, and returns whether another element follows. Allows a trailing comma.
     fn follows(&mut self, close: &'static str) -> Result<bool, Issue> {
         if self.take(",").is_some() {
             return Ok(self.take(close).is_none());
@@ -96,7 +96,7 @@ impl Parser<'_> {
         self.push(at, Kind::Map(entries))
     }
 
-    /// The fields of `Name{..}`, whose name was parsed as a node.
+    /// Parses the fields of `Name{..}`. The name is already on the stack as a node.
     pub(super) fn record(&mut self, at: u32, name: String) -> Result<(), Issue> {
         self.pop_all(1);
         self.advance();

@@ -1,12 +1,12 @@
-//! Decodes quoted texts: escapes, raw texts, triple quotes.
+//! Decodes string literals: escapes, raw strings and triple quotes.
 
-/// The text behind a quoted literal.
+/// Decodes a string literal.
 pub(super) fn text(quoted: &str) -> Result<String, &'static str> {
     let bytes = decode(quoted, false)?;
     String::from_utf8(bytes).map_err(|_| "unable to unescape string")
 }
 
-/// The bytes behind a quoted literal, whose `b` was removed.
+/// Decodes a bytes literal without its `b` prefix.
 pub(super) fn bytes(quoted: &str) -> Result<Vec<u8>, &'static str> {
     decode(quoted, true)
 }

@@ -3,7 +3,7 @@
 use super::source::Issue;
 use super::tree::{Node, Tree};
 
-/// The terms of a chain, and where the operators between them stand.
+/// The operands of a chain and the source positions of its operators.
 pub(super) struct Chain {
     pub function: &'static str,
     pub terms: Vec<Node>,
@@ -17,7 +17,7 @@ impl Chain {
     }
 }
 
-/// `terms` has one more element than `operators`. Recursion is as deep as the logarithm of the length.
+/// Builds a balanced tree with logarithmic recursion depth. `terms` has one more element than `operators`.
 fn balance(
     tree: &mut Tree,
     function: &str,

@@ -1,4 +1,4 @@
-//! From text to a tree. This module knows CEL's grammar and macros; it must not know types or values.
+//! Parses CEL into a syntax tree and expands macros. This module must not depend on types or values.
 
 mod aggregates;
 mod lexer;

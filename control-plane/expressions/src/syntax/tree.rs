@@ -1,19 +1,19 @@
 //! The abstract syntax tree.
 //!
-//! The tree of an expression, and the only place that makes its nodes.
+//! All nodes are created through [`Tree`].
 
 use std::sync::Arc;
 
 use super::source::Issue;
 use crate::limits::{DEPTH_MAX, NODES_MAX};
 
-/// Names a node in the tables of later passes.
+/// A node's index in the tables of later passes.
 pub(crate) type Id = usize;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Node {
     pub id: Id,
-    /// Levels below, with this one.
+    /// The height of this subtree, including the node itself.
     depth: u16,
     pub kind: Kind,
 }
@@ -29,7 +29,7 @@ pub(crate) enum Kind {
         present: bool,
     },
     Call(Call),
-    /// `optional` has the indices of elements that are written `?element`, in their order.
+    /// A list literal. `optional` holds the sorted indexes of `?element` entries.
     List {
         elements: Vec<Node>,
         optional: Vec<usize>,
@@ -76,27 +76,27 @@ pub(crate) struct Init {
     pub optional: bool,
 }
 
-/// What all macros over lists and maps become: for each element of `range`, while `condition` holds, `step` gives the
-/// next value of the accumulator; `result` is the answer.
+/// A comprehension, to which all list and map macros expand. For each element of `range`, while `condition`
+/// holds, `step` computes the next accumulator value. `result` computes the final value.
 #[derive(Clone, Debug)]
 pub(crate) struct Fold {
     pub range: Node,
     pub variable: String,
-    /// Value of a map's entry, or element of a list whose index is `variable`.
+    /// The second iteration variable: the map value, or the list element whose index is `variable`.
     pub second: Option<String>,
     pub accumulator: String,
     pub init: Node,
     pub condition: Node,
     pub step: Node,
     pub result: Node,
-    /// No loop: `accumulator` is a name for `init` in `result`.
+    /// Whether this is a plain binding without a loop: `accumulator` is bound to `init` in `result`.
     pub bind: bool,
 }
 
-/// Makes nodes, and refuses trees that later passes could not walk.
+/// Creates nodes and enforces the depth and size limits that later passes rely on.
 #[derive(Debug, Default)]
 pub(crate) struct Tree {
-    /// Where each node stands in the text, in code points.
+    /// The source offset of each node, in code points.
     positions: Vec<u32>,
 }
 
@@ -141,7 +141,7 @@ impl Tree {
         self.node(at, Kind::Call(Call { function: function.to_owned(), target, args }))
     }
 
-    /// The same expression a second time, with nodes of its own.
+    /// Deep-copies a subtree with new node IDs.
     pub fn copy(&mut self, node: &Node) -> Result<Node, Issue> {
         let at = self.at(node.id);
         let kind = self.copy_kind(&node.kind)?;

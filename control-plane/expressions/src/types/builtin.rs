@@ -12,8 +12,7 @@ impl Schema {
         Table::builtin().kind(kind).map(Self::of_type)
     }
 
-    /// A type of the table. Its fields are looked up when they are needed, because types refer to each other in
-    /// circles.
+    /// Converts a type from the schema table. Fields are resolved lazily, because types can be cyclic.
     pub(crate) fn of_type(id: TypeId) -> Arc<Self> {
         Arc::new(Self { form: form(id), nullable: true, size_max: u64::MAX, bytes_min: 1 })
     }

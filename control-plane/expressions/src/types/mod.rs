@@ -1,4 +1,4 @@
-//! CEL's types, and those that schemas declare.
+//! CEL types, including those derived from schemas.
 
 mod builtin;
 mod escape;
@@ -16,26 +16,26 @@ pub(crate) use escape::{escape, unescape};
 pub(crate) use schema::{Field, Form, ListKind, Object, Schema};
 pub(crate) use structural::limit;
 
-/// The type of a variable or of an answer.
+/// The type of a variable or expression.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Type {
-    /// Known only while running.
+    /// A type known only at runtime.
     Dyn,
-    /// Only `null`.
+    /// The type of `null`.
     Null,
-    /// True or false.
+    /// A boolean.
     Bool,
-    /// Signed, 64 bits.
+    /// A signed 64-bit integer.
     Int,
-    /// Unsigned, 64 bits.
+    /// An unsigned 64-bit integer.
     Uint,
-    /// Floating point, 64 bits.
+    /// A 64-bit floating-point number.
     Double,
-    /// Text.
+    /// A Unicode string.
     String,
-    /// Bytes.
+    /// A byte string.
     Bytes,
-    /// A moment.
+    /// A point in time.
     Timestamp,
     /// A span of time.
     Duration,
@@ -45,16 +45,16 @@ pub enum Type {
     Map(Parameters),
     /// See [`Type::optional`].
     Optional(Parameters),
-    /// What has fields with names.
+    /// An object with named fields.
     Object(Arc<Object>),
-    /// See [`Type::of_schema`]. Knows, besides the type, how large values can be.
+    /// A type with size limits from a schema. See [`Type::of_schema`].
     Schema(Arc<Schema>),
-    /// A value of a library, such as a quantity.
+    /// An opaque library type, such as a quantity.
     Named(&'static str),
     /// The type of a type.
     #[doc(hidden)]
     Type(Parameters),
-    /// To be inferred.
+    /// A type variable, resolved by inference.
     #[doc(hidden)]
     Variable(u32),
     /// The type of an expression with an error, so that only the first error is reported.
@@ -62,7 +62,7 @@ pub enum Type {
     Error,
 }
 
-/// The types within a type. They are counted, so that no walk over a type is long or deep.
+/// Type parameters with their total size, which is limited so that traversing a type stays cheap and shallow.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Parameters(Arc<(u32, Vec<Type>)>);
 
@@ -75,29 +75,29 @@ impl std::ops::Deref for Parameters {
 }
 
 impl Type {
-    /// The authorizer of admission policies.
+    /// The type of the authorizer in admission policies.
     pub const AUTHORIZER: Self = Self::Named("kubernetes.authorization.Authorizer");
-    /// A check of the authorizer for the resource of the request.
+    /// An authorization check for the request's resource.
     pub const RESOURCE_CHECK: Self = Self::Named("kubernetes.authorization.ResourceCheck");
     /// `JSONPatch{op: "add", path: "/a", value: 1}`, in environments with mutations.
     pub const JSON_PATCH: Self = Self::Named("JSONPatch");
 
-    /// `Object{spec: Object.spec{..}}`, in environments with mutations: what a mutation applies.
+    /// The type of an apply configuration, `Object{spec: Object.spec{..}}`, in environments with mutations.
     pub fn apply_configuration() -> Self {
         Self::record("Object", [])
     }
 
-    /// A list.
+    /// Creates a list type.
     pub fn list(of: Self) -> Self {
         compound(Self::List, vec![of])
     }
 
-    /// A map.
+    /// Creates a map type.
     pub fn map(keys: Self, values: Self) -> Self {
         compound(Self::Map, vec![keys, values])
     }
 
-    /// A value that may be absent.
+    /// Creates an optional type.
     pub fn optional(of: Self) -> Self {
         compound(Self::Optional, vec![of])
     }
@@ -106,14 +106,14 @@ impl Type {
         compound(Self::Type, vec![of])
     }
 
-    /// An object with these fields.
+    /// Creates an object type with these fields.
     pub fn record(name: &str, fields: impl IntoIterator<Item = (String, Self)>) -> Self {
         Self::Schema(Arc::new(Schema::record(name, fields)))
     }
 
-    /// The type of a node of a structural schema (`openAPIV3Schema`). At the root of a resource, `apiVersion`,
-    /// `kind`, `metadata.name` and `metadata.generateName` are declared in any case. `None` if expressions cannot
-    /// see such values.
+    /// Returns the type of a structural schema (`openAPIV3Schema`) node, or `None` if it is not accessible
+    /// from CEL. A resource root always declares `apiVersion`, `kind`, `metadata.name` and
+    /// `metadata.generateName`.
     pub fn of_schema(schema: &Json, is_resource: bool) -> Option<Self> {
         let schema = Schema::structural(schema, is_resource);
         schema.is_visible().then(|| Self::Schema(Arc::new(schema)))
@@ -124,7 +124,7 @@ impl Type {
         Schema::builtin(kind).map(Self::Schema)
     }
 
-    /// The type without sizes, as the checker wants it.
+    /// Returns the type without schema size limits, for the type checker.
     pub(crate) fn checked(&self) -> Self {
         match self {
             Self::Schema(schema) => schema.checked_type(),
@@ -133,7 +133,7 @@ impl Type {
         }
     }
 
-    /// The types within this one.
+    /// Returns the type parameters.
     pub(crate) fn parameters(&self) -> &[Self] {
         match self {
             Self::List(parameters)
@@ -144,7 +144,7 @@ impl Type {
         }
     }
 
-    /// The same kind of type with other types within.
+    /// Returns this type with different type parameters.
     pub(crate) fn with_parameters(&self, parameters: Vec<Self>) -> Self {
         match self {
             Self::List(_) => compound(Self::List, parameters),
@@ -172,7 +172,7 @@ fn compound(kind: fn(Parameters) -> Type, parameters: Vec<Type>) -> Type {
 }
 
 impl fmt::Display for Type {
-    /// The name that faults use.
+    /// Formats the type as it appears in error messages.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = match self {
             Self::Dyn => "dyn",

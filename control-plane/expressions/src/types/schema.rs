@@ -1,4 +1,4 @@
-//! What a schema says to expressions: the type of a value, how to read it from JSON, and how large it can be.
+//! The schema information that expressions need: a value's type, JSON representation and size limits.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,13 +11,13 @@ use crate::syntax::is_reserved;
 pub struct Schema {
     pub(crate) form: Form,
     pub(crate) nullable: bool,
-    /// Length of the longest text or list, entries of the largest map. Costs are estimated from it.
+    /// The maximum length of a string, list or map. Used for cost estimation.
     pub(crate) size_max: u64,
-    /// Bytes of the smallest value as JSON.
+    /// The minimum size of a value as JSON, in bytes.
     pub(crate) bytes_min: u64,
 }
 
-/// How a value looks in JSON and in an expression.
+/// How a JSON value maps to a CEL value.
 #[derive(Debug, PartialEq)]
 pub(crate) enum Form {
     IntOrString,
@@ -37,9 +37,9 @@ pub(crate) enum Form {
         values: Arc<Schema>,
     },
     Object(Arc<Object>),
-    /// Has no type in the schema. Such values can be compared, but no expression can name them.
+    /// A value without a schema type. It takes part in comparisons, but expressions cannot access it.
     Preserved,
-    /// Read as JSON says it; the type is only for the checker.
+    /// A value decoded by its JSON type. The declared type is used only for type checking.
     Plain(Type),
 }
 
@@ -52,12 +52,12 @@ pub(crate) enum ListKind {
     Map(Vec<String>),
 }
 
-/// An object with named fields. Two are the same type if they have the same name.
+/// An object type with named fields. Object types are equal if their names are.
 #[derive(Debug)]
 pub struct Object {
     pub(crate) name: String,
     pub(crate) fields: BTreeMap<String, Field>,
-    /// From the names that expressions use to those in JSON, where they differ.
+    /// Maps escaped field names to their JSON names, where they differ.
     escaped: BTreeMap<String, String>,
 }
 
@@ -70,7 +70,7 @@ impl PartialEq for Object {
 #[derive(Debug)]
 pub(crate) enum Field {
     Known(Arc<Schema>),
-    /// A field of a built-in kind, whose types refer to each other in cycles.
+    /// A field of a built-in kind, resolved lazily because those types can be cyclic.
     Kind(api::schema::TypeId),
 }
 
@@ -81,9 +81,9 @@ impl Object {
         Self { name, fields, escaped }
     }
 
-    /// The field that an expression calls `name`, if expressions can see it.
+    /// Looks up an accessible field by its escaped name.
     pub fn field(&self, name: &str) -> Option<Arc<Schema>> {
-        // `self.namespace` is understood as well as `self.__namespace__`.
+        // Both `self.namespace` and `self.__namespace__` are accepted.
         let original = self.escaped.get(name).map_or(name, String::as_str);
         if original == name && !is_reserved(name) && escape(name).as_deref() != Some(name) {
             return None;
@@ -91,7 +91,7 @@ impl Object {
         self.original_field(original).filter(|schema| schema.is_visible())
     }
 
-    /// The field that JSON calls `name`.
+    /// Looks up a field by its JSON name.
     pub fn original_field(&self, name: &str) -> Option<Arc<Schema>> {
         match self.fields.get(name)? {
             Field::Known(schema) => Some(schema.clone()),
@@ -99,7 +99,8 @@ impl Object {
         }
     }
 
-    /// As [`Self::original_field`], by reference; fields of built-in kinds need none to be read.
+    /// Like [`Self::original_field`], but borrows. Returns `None` for fields of built-in kinds, which are
+    /// read without a schema.
     pub fn known_field(&self, name: &str) -> Option<&Schema> {
         match self.fields.get(name)? {
             Field::Known(schema) => Some(schema),
@@ -122,7 +123,7 @@ impl Schema {
         Self { form: Form::Object(Arc::new(object)), nullable: true, size_max: 0, bytes_min: 2 }
     }
 
-    /// Whether expressions can name such values.
+    /// Whether values of this schema are accessible from CEL.
     pub(crate) fn is_visible(&self) -> bool {
         match &self.form {
             Form::Preserved => false,

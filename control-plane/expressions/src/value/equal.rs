@@ -1,4 +1,4 @@
-//! Equality. The order of sets, and of lists that are maps by their keys, does not count.
+//! Value equality. Element order is ignored for lists of type `set` and `map`.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,7 +8,7 @@ use serde_json::Value as Json;
 use super::{Failure, Key, List, Map, Meter, Value, compare};
 use crate::types::{ListKind, escape};
 
-/// Values of different types are not equal, except for numbers.
+/// Whether two values are equal. Values of different types never are, except for numbers.
 pub(crate) fn equal<'a>(left: &Value<'a>, right: &Value<'a>, meter: &mut Meter) -> Result<bool, Failure> {
     meter.work(8)?;
     Ok(match (left, right) {
@@ -40,7 +40,7 @@ fn same_json(left: &Json, right: &Json, meter: &mut Meter) -> Result<bool, Failu
     Ok(left == right)
 }
 
-/// About the bytes that a comparison may have to look at.
+/// Estimates the bytes that a comparison may read.
 fn weight(json: &Json) -> usize {
     8 + match json {
         Json::String(text) => text.len(),
@@ -86,7 +86,7 @@ fn lists<'a>(left: &List<'a>, right: &List<'a>, meter: &mut Meter) -> Result<boo
     }
 }
 
-/// The members of a list whose order does not count.
+/// Collects the elements of a set list.
 pub(super) fn set<'a>(list: &List<'a>, meter: &mut Meter) -> Result<BTreeSet<Key<'a>>, Failure> {
     meter.work(list.len() * size_of::<Key<'_>>())?;
     list.iter().filter_map(|value| value.map(|value| Key::of(&value)).transpose()).collect()
@@ -94,7 +94,7 @@ pub(super) fn set<'a>(list: &List<'a>, meter: &mut Meter) -> Result<BTreeSet<Key
 
 type Identity<'a> = Vec<Option<Key<'a>>>;
 
-/// The elements of a list that is a map by some of their fields.
+/// Indexes the elements of a map list by their key fields.
 pub(super) fn keyed<'a>(
     list: &List<'a>,
     names: &[String],
@@ -104,7 +104,7 @@ pub(super) fn keyed<'a>(
     list.iter().map(|value| value.map(|value| (identity(&value, names), value))).collect()
 }
 
-/// The values of the fields that identify an element.
+/// Returns the values of an element's key fields.
 pub(super) fn identity<'a>(value: &Value<'a>, names: &[String]) -> Identity<'a> {
     let Value::Map(map) = value else { return Vec::new() };
     let raw = map.source().map(|(json, _)| json);

@@ -1,21 +1,21 @@
-//! Keys of maps and members of sets. Numbers are equal across types, as `1 == 1u` is.
+//! Map keys and set elements. Numbers are equal across types, as in `1 == 1u`.
 
 use super::{Text, Value};
 
-/// A scalar value that can be found in a sorted map.
+/// A scalar value usable as a sorted map key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Key<'a> {
     Null,
     Bool(bool),
-    /// All ints and uints, and doubles without a fraction.
+    /// An int, a uint, or a double with no fractional part.
     Whole(i128),
-    /// The bits of another double.
+    /// The bit pattern of any other double.
     Double(u64),
     String(Text<'a>),
 }
 
 impl<'a> Key<'a> {
-    /// `None` for values that have no such simple identity.
+    /// Converts a value to a key. Returns `None` for unsupported types and NaN.
     pub fn of(value: &Value<'a>) -> Option<Self> {
         Some(match value {
             Value::Null => Self::Null,

@@ -1,4 +1,4 @@
-//! Values that only functions of a library can look into.
+//! Opaque values, accessible only through library functions.
 
 use std::cmp::Ordering;
 use std::net::IpAddr;
@@ -14,7 +14,7 @@ use crate::notation::network::Cidr;
 use crate::notation::semver::Version;
 use crate::notation::url::Url;
 
-/// One value of a library.
+/// A value of a library-defined type.
 #[derive(Clone, Debug)]
 pub enum Opaque<'a> {
     Quantity(Quantity),
@@ -28,7 +28,7 @@ pub enum Opaque<'a> {
 }
 
 impl<'a> Opaque<'a> {
-    /// A question to an authorizer.
+    /// Wraps an authorization check in a value.
     pub fn check(check: Check<'a>) -> Value<'a> {
         Value::Opaque(Self::Check(Arc::new(check)))
     }
@@ -46,7 +46,7 @@ impl<'a> Opaque<'a> {
         }
     }
 
-    /// As costs count it.
+    /// The size used for costs.
     pub fn size(&self) -> u64 {
         match self {
             Self::Ip(IpAddr::V4(_)) => 4,
@@ -56,7 +56,7 @@ impl<'a> Opaque<'a> {
         }
     }
 
-    /// What `string()` answers, for the types that it takes.
+    /// Returns the result of `string()`, for the types that support it.
     pub fn to_text(&self) -> Option<String> {
         match self {
             Self::Ip(address) => Some(address.to_string()),

@@ -1,12 +1,12 @@
-//! Texts: borrowed from the bindings, or built and shared.
+//! String values, either borrowed from the bindings or reference counted.
 
 use std::ops::Deref;
 use std::sync::Arc;
 
-/// Cheap to clone.
+/// A CEL string. Cheap to clone.
 #[derive(Clone, Debug)]
 pub enum Text<'a> {
-    /// From the bindings.
+    /// Borrowed from the bindings.
     Borrowed(&'a str),
     /// Built by an expression.
     Shared(Arc<str>),
@@ -24,7 +24,7 @@ impl Deref for Text<'_> {
 }
 
 impl Text<'_> {
-    /// Code points, which is how CEL counts.
+    /// The length in code points, which is CEL's string size.
     pub(crate) fn characters(&self) -> u64 {
         if self.is_ascii() { self.len() as u64 } else { self.chars().count() as u64 }
     }

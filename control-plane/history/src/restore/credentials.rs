@@ -1,4 +1,4 @@
-//! Identifies the objects whose earlier state would undo a revocation. Pure.
+//! Identifies objects that would undo a credential revocation if restored. Performs no I/O.
 
 use api::{
     identity, meta,
@@ -8,21 +8,23 @@ use serde_json::{Value, json};
 
 use super::plan::Key;
 
-/// Whether the object records whom the cluster trusts. A restore writes or deletes it only if the request names it.
+/// Returns whether the object records which identities the cluster trusts. A restore writes or deletes such
+/// an object only if the request names it explicitly.
 pub fn is_record(key: &Key) -> bool {
-    // The key decides, so that the answer is the same for every revision.
+    // Use only the key, so that the result is the same for every revision.
     let named = json!({"metadata": {"namespace": key.namespace, "name": key.name}});
     protected::row_of(&key.resource.group, &key.resource.resource, &named)
         .is_some_and(|row| row.restore == Restore::ByName)
 }
 
-/// Whether the object is a service account token that was deleted or invalidated. A reissued token can equal the old one.
+/// Whether the object is a service account token Secret that was deleted or invalidated. Restoring it could
+/// undo the revocation, because a reissued token can be identical to the old one.
 pub fn is_revoked_token(then: Option<&Value>, now: Option<&Value>) -> bool {
     then.is_some_and(|then| then["type"] == identity::TOKEN_SECRET_TYPE)
         && now.is_none_or(|now| meta::label(now, "kubernetes.io/legacy-token-invalid-since").is_some())
 }
 
-/// The warning for writing an object whose change may have been either a mistake or a revocation.
+/// Returns a warning if the change being undone may have been a deliberate revocation rather than a mistake.
 pub fn warning(key: &Key, then: &Value, now: Option<&Value>) -> Option<&'static str> {
     let differs = |field: &str| now.is_none_or(|now| now[field] != then[field]);
     match (key.resource.group.as_str(), key.resource.resource.as_str()) {

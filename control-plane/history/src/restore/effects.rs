@@ -1,4 +1,5 @@
-//! Predicts what controllers and the garbage collector do after each step, and amends the steps that would lose data. Pure.
+//! Predicts how controllers and the garbage collector react to each step, and amends steps that would lose
+//! data. Performs no I/O.
 
 use std::collections::{HashMap, HashSet};
 
@@ -17,7 +18,7 @@ const AUTOSCALERS: &str = "horizontalpodautoscalers.autoscaling";
 const RETENTION: &str = "persistentVolumeClaimRetentionPolicy";
 const RECLAIM: &str = "persistentVolumeReclaimPolicy";
 
-/// Whether the review of a task depends on other objects.
+/// Returns whether predicting a task's effects requires the current state of other objects.
 pub fn needs_present(task: &Task<'_>) -> bool {
     match task.verb {
         Verb::Create | Verb::Update => {
@@ -28,7 +29,8 @@ pub fn needs_present(task: &Task<'_>) -> bool {
     }
 }
 
-/// `present` has the current objects that the tasks can affect: StatefulSets in full, and the outlines of the others.
+/// Amends or refuses the tasks that would lose data. `present` holds the current objects that the tasks can
+/// affect. StatefulSets are complete, and other objects are reduced by `content::outline`.
 pub fn review<'a>(mut tasks: Vec<Task<'a>>, items: &Items, present: &'a Items) -> Vec<Task<'a>> {
     if known_bugs::is_on(Bug::R4) {
         return tasks;
@@ -36,7 +38,7 @@ pub fn review<'a>(mut tasks: Vec<Task<'a>>, items: &Items, present: &'a Items) -
     let mut collector = Collector::new(present);
     let pruned: HashSet<&Key> =
         tasks.iter().filter(|task| task.verb == Verb::Delete).map(|task| task.key).collect();
-    // The plan has StatefulSets before autoscalers, which act on the restored state.
+    // The plan orders StatefulSets before autoscalers, so autoscalers act on the restored state.
     let mut restored_sets: HashMap<&Key, Value> = HashMap::new();
     for task in &mut tasks {
         let (key, item) = (task.key, task.item);
@@ -77,7 +79,7 @@ fn review_deletion<'a>(task: &mut Task<'a>, now: &'a Value, items: &Items, colle
             collected.push((key, item));
         }
     }
-    // The controller may not have made a StatefulSet the owner of its claims yet.
+    // The StatefulSet controller may not have set owner references on the claims yet.
     for (key, set) in victims.iter().map(|&(key, _, object)| (key, object)).chain([(task.key, now)]) {
         if set["spec"][RETENTION]["whenDeleted"] == "Delete" {
             task.spared.extend(claims(key, set, collector.present).into_iter().map(|(claim, _)| claim));
@@ -131,7 +133,8 @@ fn review_autoscaler<'a>(
 fn review_volume(task: &mut Task<'_>, then: &Value, now: Option<&Value>) {
     let is_at_risk = match now {
         Some(now) => now["spec"][RECLAIM] == "Retain" && now["status"]["phase"] != "Bound",
-        // Without its claim, a recreated volume is released at once. Only local volumes then wait before they are erased.
+        // A recreated volume whose claim is missing is released immediately. Only local volumes have a grace
+        // period before erasure.
         None => then["spec"]["claimRef"]["uid"].is_string() && !content::is_local_volume(then),
     };
     if is_at_risk && then["spec"][RECLAIM] != "Retain" {
@@ -198,7 +201,7 @@ impl<'a> Collector<'a> {
         collector
     }
 
-    /// The objects that would be deleted after the one with this UID.
+    /// Returns the objects that would be garbage collected if the object with this UID were deleted.
     fn cascade(&self, uid: &'a str) -> Vec<Dependent<'a>> {
         let (mut gone, mut queue, mut victims) = (HashSet::from([uid]), vec![uid], Vec::new());
         while let Some(owner) = queue.pop() {

@@ -1,4 +1,4 @@
-//! The figures of one node, workload or pod over a day. When a series may have fewer points, neighbors are merged.
+//! One day of samples for a node, workload or pod. Adjacent points are merged when a series must shrink.
 
 use std::io::{self, Read};
 
@@ -6,50 +6,51 @@ use serde::Serialize;
 
 use super::limits::DAY_MINUTES;
 
-/// Cores in use.
+/// Column for CPU usage, in cores.
 pub const CPU: usize = 0;
-/// Bytes of the working set.
+/// Column for the memory working set, in bytes.
 pub const MEMORY: usize = 1;
-/// Bytes per second.
+/// Column for received bytes per second.
 pub const RECEIVE: usize = 2;
-/// Bytes per second.
+/// Column for transmitted bytes per second.
 pub const TRANSMIT: usize = 3;
-/// Restarts of containers. The one column that is summed over time; the others are averaged.
+/// Column for container restarts. It is summed over time; all other columns are averaged.
 pub const RESTARTS: usize = 4;
-/// Cores requested.
+/// Column for CPU requests, in cores.
 pub const CPU_REQUEST: usize = 5;
-/// Bytes requested.
+/// Column for memory requests, in bytes.
 pub const MEMORY_REQUEST: usize = 6;
-/// How many columns there are.
+/// The number of columns.
 pub const COLUMNS: usize = 7;
 
-/// The figures of one moment or step; `None` where one is not known.
+/// The values at one instant or step; `None` if unknown.
 pub type Sample = [Option<f64>; COLUMNS];
 
-/// The same, as logarithms with 1,024 steps to a doubling: an error of 0.04 %. Restarts are counted exactly.
+/// A [`Sample`] encoded logarithmically with 1,024 levels per doubling, for an error of 0.04%. Restarts are
+/// exact.
 type Point = [u16; COLUMNS];
 
-/// Bytes of a point.
+/// The size of a point in bytes.
 pub const POINT_BYTES: usize = size_of::<Point>();
 const UNKNOWN: u16 = u16::MAX;
 const GAP: Point = [UNKNOWN; COLUMNS];
-/// Steps are at most 2 to the power of this, in minutes.
+/// Base-2 logarithm of the maximum step length in minutes.
 const SHIFT_MAX: u8 = 7;
 
-/// Points without holes, the oldest first.
+/// Consecutive points, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Series {
-    /// The minute since 1970 of the last sample.
+    /// The time of the last sample, in minutes since the Unix epoch.
     pub seen: u32,
-    /// A step is 2 to the power of this, in minutes.
+    /// Base-2 logarithm of the step length in minutes.
     shift: u8,
-    /// Samples in the last point.
+    /// The number of samples merged into the last point.
     samples: u8,
-    /// The last is that of the step with `seen`.
+    /// The last point covers the step that contains `seen`.
     points: Vec<Point>,
 }
 
-/// What the endpoint answers: columns of equal length.
+/// The response of the charts endpoint: columns of equal length.
 #[derive(Debug, Default, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Chart {
@@ -66,7 +67,7 @@ pub struct Chart {
 }
 
 impl Chart {
-    /// From samples with their times.
+    /// Builds a chart from timestamped samples.
     pub fn new(source: &'static str, step_seconds: i64, rows: &[(i64, Sample)]) -> Self {
         let column = |at: usize| -> Vec<Option<f64>> {
             rows.iter().map(|(_, sample)| sample[at].filter(|value| value.is_finite()).map(rounded)).collect()
@@ -86,13 +87,14 @@ impl Chart {
     }
 }
 
-/// Three digits are what a point knows, and a request of 100m is shown as 0.1.
+/// Rounds small values to three significant digits, the precision of a point, so that a request of 100m
+/// appears as 0.1.
 fn rounded(value: f64) -> f64 {
     if value >= 1000.0 { value.round() } else { format!("{value:.2e}").parse().unwrap_or(value) }
 }
 
 impl Series {
-    /// Adds a sample. When the clock was set back, what now lies in the future is dropped.
+    /// Adds a sample. If the clock moved backward, drops the points that are now in the future.
     pub fn record(&mut self, minute: u32, sample: &Sample, points_max: usize) {
         let (last, step) = (self.seen >> self.shift, minute >> self.shift);
         let new: Point = std::array::from_fn(|at| encode(at, sample[at]));
@@ -117,7 +119,7 @@ impl Series {
         self.fit(points_max);
     }
 
-    /// Drops what is older than a day, and takes the finest step with which the rest has at most so many points.
+    /// Drops points older than a day and picks the finest step that needs at most `points_max` points.
     pub fn fit(&mut self, points_max: usize) {
         loop {
             let day = (DAY_MINUTES as usize).div_ceil(1 << self.shift) + 1;
@@ -144,7 +146,7 @@ impl Series {
         self.shift += 1;
     }
 
-    /// There is room again. What was merged stays flat, and new samples have the finer step.
+    /// Halves the step. Merged points are duplicated; only new samples gain resolution.
     fn refine(&mut self) {
         let halves = |point: &Point| {
             let mut second = *point;
@@ -163,7 +165,7 @@ impl Series {
         ((self.seen >> self.shift) + 1).saturating_sub(self.points.len() as u32)
     }
 
-    /// The steps that touch a range of seconds since 1970, each with the time at which it begins.
+    /// Returns the steps that overlap a range of Unix seconds, each with its start time.
     pub fn chart(&self, start_s: i64, end_s: i64) -> Chart {
         let step_s = 60_i64 << self.shift;
         let times = (i64::from(self.first_step())..).map(|step| step * step_s);
@@ -173,20 +175,20 @@ impl Series {
         Chart::new("builtin", step_s, &rows)
     }
 
-    /// How many points there are.
+    /// Returns the number of points.
     pub fn points(&self) -> usize {
         self.points.len()
     }
 
-    /// Bytes of the points.
+    /// Returns the bytes allocated for points.
     #[cfg(test)]
     pub fn bytes(&self) -> usize {
         self.points.capacity() * POINT_BYTES
     }
 
-    /// Appends the series, little-endian.
+    /// Appends the little-endian encoding of the series.
     ///
-    /// | offset | bytes | what |
+    /// | offset | bytes | field |
     /// |---|---|---|
     /// | 0 | 4 | `seen` |
     /// | 4 | 1 | `shift` |
@@ -200,7 +202,7 @@ impl Series {
         to.extend(self.points.iter().flatten().flat_map(|number| number.to_le_bytes()));
     }
 
-    /// Reads what [`Self::write`] wrote.
+    /// Decodes a series written by [`Self::write`].
     pub fn read(from: &mut impl Read) -> io::Result<Self> {
         let mut head = [0; 8];
         from.read_exact(&mut head)?;
@@ -218,7 +220,7 @@ impl Series {
     }
 }
 
-/// `weight` is that of the first point, where the second has 1.
+/// Merges two points. The first has weight `weight` and the second has weight 1.
 fn merge(first: &Point, weight: f64, second: &Point) -> Point {
     std::array::from_fn(|at| match (decode(at, first[at]), decode(at, second[at])) {
         (Some(first), Some(second)) if at == RESTARTS => encode(at, Some(first + second)),
@@ -227,7 +229,7 @@ fn merge(first: &Point, weight: f64, second: &Point) -> Point {
     })
 }
 
-/// Cores are kept in millionths.
+/// Returns a column's scale factor. CPU is stored in microcores.
 fn scale(column: usize) -> f64 {
     if column == CPU || column == CPU_REQUEST { 1e6 } else { 1.0 }
 }
@@ -250,7 +252,7 @@ fn decode(column: usize, number: u16) -> Option<f64> {
 mod tests {
     use super::*;
 
-    /// A minute at which every step begins.
+    /// A minute aligned to every step length.
     const START: u32 = 128 * 200_000;
     const ALL: usize = DAY_MINUTES as usize + 1;
 
@@ -262,7 +264,7 @@ mod tests {
         series
     }
 
-    /// Minutes after the start, and CPU.
+    /// Returns pairs of minutes since `START` and CPU usage.
     fn shown(series: &Series) -> Vec<(i64, Option<f64>)> {
         let chart = series.chart(0, i64::MAX);
         chart.times.iter().map(|time| time / 60 - i64::from(START)).zip(chart.cpu).collect()

@@ -1,4 +1,5 @@
-//! Joins texts that were compressed apart into one gzip stream (RFC 1952). Several gzip members would be simpler, but curl reads only the first.
+//! Joins separately compressed texts into one gzip stream (RFC 1952). Multiple gzip members would be simpler,
+//! but curl reads only the first.
 
 use std::io::{self, Cursor, Read as _};
 
@@ -9,10 +10,10 @@ use futures::{Stream, StreamExt as _, stream};
 
 use super::limits::PIECE_BYTES;
 
-/// The magic number, deflate, and no name or time.
+/// The gzip header: magic number, deflate method, and no file name or timestamp.
 const HEADER: [u8; 10] = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 0xff];
 
-/// An empty block that is marked as the last.
+/// An empty final deflate block.
 const LAST_BLOCK: [u8; 2] = [3, 0];
 
 /// Compresses one text.
@@ -22,7 +23,7 @@ pub(super) struct Writer {
     crc: Crc,
 }
 
-/// Deflate blocks that end at a byte, so that others can follow.
+/// Deflate blocks that end on a byte boundary, so that more can be appended.
 #[derive(Default)]
 pub(super) struct Blocks {
     bytes: Vec<u8>,
@@ -39,7 +40,8 @@ impl Writer {
         self.compress(text.as_bytes(), FlushCompress::None)
     }
 
-    /// A flush is complete only when the call has left room in the output, which flate2's writers do not wait for.
+    /// Compresses `input`. A flush is complete only when a call to the compressor leaves space in the output
+    /// buffer. flate2's writers are not used because they can stop before that point.
     fn compress(&mut self, mut input: &[u8], flush: FlushCompress) -> io::Result<()> {
         let mut output = [0; 8192];
         loop {
@@ -63,7 +65,7 @@ impl Blocks {
         Ok(())
     }
 
-    /// The text, a piece at a time.
+    /// Returns the decompressed text in chunks.
     pub(super) fn inflated(mut self) -> impl Iterator<Item = Result<Bytes, Status>> + Send {
         self.bytes.extend(LAST_BLOCK);
         let mut text = DeflateDecoder::new(Cursor::new(self.bytes));
@@ -78,7 +80,7 @@ impl Blocks {
     }
 }
 
-/// The gzip stream of all parts.
+/// Concatenates all parts into one gzip stream.
 pub(super) fn joined(
     parts: impl Stream<Item = Result<Blocks, Status>> + Send,
 ) -> impl Stream<Item = Result<Bytes, Status>> + Send {
@@ -113,7 +115,7 @@ mod tests {
             }
             Ok(blocks)
         };
-        // It hardly shrinks, so its flush takes several calls.
+        // This text compresses poorly, so flushing it takes several calls.
         let noise: String =
             (0..30_000_u64).map(|n| n.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_string()).collect();
         let parts = stream::iter([part(["one ", &noise]), part(["", "three"])]);

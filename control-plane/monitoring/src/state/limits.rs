@@ -1,10 +1,11 @@
-//! The bounds of a scrape of the state.
+//! Limits for scrapes of state metrics.
 
-/// Scrapes at once on one server; further ones get a 429. Two collectors that stand in for each other, and room for a person.
+/// Maximum concurrent scrapes per server; further scrapes get a 429. Allows for two redundant collectors plus
+/// manual requests.
 pub(super) const SCRAPES_MAX: usize = 4;
 
-/// Objects that are held parsed at once.
+/// Maximum parsed objects held in memory at a time.
 pub(super) const BATCH_OBJECTS: usize = 64;
 
-/// Bytes that are sent at once to a client that takes no gzip.
+/// Chunk size for clients that do not accept gzip.
 pub(super) const PIECE_BYTES: u64 = 64 * 1024;

@@ -1,18 +1,18 @@
-//! The bounds of the export of traces.
+//! Limits for trace export.
 
 use std::time::Duration;
 
-/// Spans that wait to be sent; further ones are dropped, and no request waits.
+/// Maximum queued spans. Further spans are dropped, so requests never block.
 pub(super) const QUEUE_SPANS_MAX: usize = 4096;
 
-/// Spans in one request to the collector.
+/// Maximum spans per request to the collector.
 pub(super) const BATCH_SPANS_MAX: usize = 512;
 
-/// How long the spans of a batch that is not full are gathered.
+/// Time to wait for more spans after sending a partial batch.
 pub(super) const BATCH_PAUSE: Duration = Duration::from_secs(1);
 
-/// Longest wait for the collector. A batch that it does not take is dropped.
+/// Timeout for a request to the collector. A failed batch is dropped.
 pub(super) const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Characters of an attribute. Clients choose paths and names.
+/// Maximum characters per attribute value, since clients control paths and names.
 pub(super) const ATTRIBUTE_CHARS_MAX: usize = 256;

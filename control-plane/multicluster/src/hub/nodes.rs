@@ -9,7 +9,8 @@ use serde_json::Value;
 
 use crate::{Cluster, kind::kind, names::member_of};
 
-/// A [`crate::network::ClusterNetwork`] that can always be decoded: a member's malformed address must not fail every join.
+/// A leniently decoded [`crate::network::ClusterNetwork`], so that one member's malformed address cannot fail
+/// every join.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 struct ClusterNetwork {
@@ -19,7 +20,7 @@ struct ClusterNetwork {
 
 kind!(ClusterNetwork, "multicluster.kontiki.io", "v1alpha1", "clusternetworks", NamespaceResourceScope);
 
-/// Each WireGuard endpoint of these members, with the name of its member.
+/// Returns the members' WireGuard endpoints, as (member name, IP address).
 pub(super) async fn addresses(client: &Client, members: &[Cluster]) -> Result<Vec<(String, IpAddr)>, Error> {
     let networks = crate::ignore_not_found(client.list::<ClusterNetwork>("", "").await)?;
     let mut all = Vec::new();

@@ -1,4 +1,4 @@
-//! Writes health, and what members report in their Leases, into the ClusterProfiles.
+//! Updates the ClusterProfiles with member health and the properties that members report in their Leases.
 
 use client::{Client, Informer, clock, error::chain, protected::MEMBER_HEARTBEATS, refs};
 use k8s_openapi::{api::coordination::v1::Lease, apimachinery::pkg::apis::meta::v1::Time};
@@ -54,7 +54,7 @@ fn status_of(mut status: ProfileStatus, lease: &Lease, is_healthy: bool, now: Ti
         false => ("LeaseNotRenewed", "The member does not renew its Lease at the hub."),
     };
     status.set_condition(HEALTHY, is_healthy, reason, message, now);
-    // These are shown in terminals and as links.
+    // Sanitize these values, because they are displayed in terminals and as links.
     let claim = |name: &str| {
         let is_plain = |c: char| c.is_ascii_alphanumeric() || ".:/-[]".contains(c);
         let value = lease.metadata.annotations.as_ref()?.get(name)?.as_str();

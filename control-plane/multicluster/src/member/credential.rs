@@ -1,4 +1,4 @@
-//! Replaces the member's credential when the hub asks for it. The plugins restart when the stored token changes.
+//! Rotates the member's credential at the hub's request. The plugins restart when the stored token changes.
 
 use std::sync::Arc;
 
@@ -42,7 +42,7 @@ pub(super) fn start(context: &Context, member: Member) {
     });
 }
 
-/// Returns whether a request is waiting for the hub.
+/// Advances the renewal. Returns whether a request is pending on the hub.
 async fn step(client: &Client, member: &Member, is_due: bool, is_cut_off: bool) -> Result<bool, Error> {
     let Some(access) = Membership::read(client).await?.and_then(|own| own.hub) else { return Ok(false) };
     if !is_due && !is_cut_off && access.next_token.is_none() {
@@ -54,7 +54,8 @@ async fn step(client: &Client, member: &Member, is_due: bool, is_cut_off: bool) 
         }
         Ok(_) => Ok(false),
         Err(why) if why.is(Reason::Unauthorized) => {
-            // Just after a renewal, a server with a stale cache would still accept the previous token.
+            // Try previous tokens only when disconnected from the hub. Just after a renewal, a server with a
+            // stale cache would still accept them.
             let previous = if is_cut_off { &access.previous_tokens[..] } else { &[] };
             for token in access.next_token.iter().chain(previous) {
                 let candidate = switched(&access, token);
@@ -85,7 +86,7 @@ fn random_secret() -> String {
     (0..SECRET_CHARS).filter_map(|_| char::from_digit(rand::random_range(0..36), 36)).collect()
 }
 
-/// The access after a switch to its next token or to a previous one.
+/// Returns the access configuration after switching to the next or a previous token.
 fn switched(access: &HubAccess, token: &str) -> HubAccess {
     let previous = [&access.token].into_iter().chain(&access.previous_tokens).filter(|old| *old != token);
     HubAccess {

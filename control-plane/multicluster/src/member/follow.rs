@@ -1,4 +1,4 @@
-//! Keeps the way to the hub current: its servers as they come and go, and its CA as it is rotated.
+//! Keeps the stored hub configuration up to date as servers change and the CA is rotated.
 
 use std::sync::Arc;
 
@@ -63,7 +63,8 @@ impl Reconcile for Controller {
     }
 }
 
-/// The changes to try, in order. A wrong server list must not make the member miss a CA rotation, nor the reverse.
+/// Returns the hub connection settings to try, in order. An incorrect server list must not block a CA update,
+/// and vice versa.
 fn candidates(stored: &HubAccess, current: &HubAccess) -> Vec<HubAccess> {
     let only_ca = HubAccess { servers: stored.servers.clone(), ..current.clone() };
     let only_servers = HubAccess { ca: stored.ca.clone(), ..current.clone() };
@@ -73,7 +74,8 @@ fn candidates(stored: &HubAccess, current: &HubAccess) -> Vec<HubAccess> {
     all
 }
 
-/// A member that stored an unusable configuration could never read a correction (invariant C10).
+/// Checks that the hub is reachable with a configuration before that configuration is stored. If an unusable
+/// configuration were stored, the member could never fetch a corrected one (invariant C10).
 async fn reaches_hub(access: &HubAccess) -> bool {
     let Ok(remote) = access.connect() else { return false };
     let hub = Client::new(Arc::new(remote));
@@ -94,7 +96,8 @@ impl Controller {
             self.cluster_ca.protected(&protected::CLUSTER_CA).as_ref().and_then(|map| map.data.as_ref())
         {
             let text = |key: &str| data.get(key).map_or("", String::as_str);
-            // Whoever can write that ConfigMap must not gain the members by it.
+            // Require endorsement by the current CA, so that write access to the ConfigMap is not enough to
+            // take over members.
             if let Some(ca) = self.server.endorsed(text("ca.crt"), &access.ca, text("cross.crt")) {
                 access.ca = ca;
             }

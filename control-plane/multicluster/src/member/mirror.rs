@@ -1,4 +1,5 @@
-//! Copies the hub's ClusterProfiles, so that the parts know the set also without the hub. Notices that this cluster was removed.
+//! Mirrors the hub's ClusterProfiles, so that the member list is available without the hub. Also detects this
+//! cluster's removal.
 
 use async_trait::async_trait;
 use client::{
@@ -59,12 +60,13 @@ impl Reconcile for Controller {
 
 impl Controller {
     async fn mirror(&self) -> Result<(), Error> {
-        // A list without this cluster is none of its set: the hub has not answered yet, or does not serve the kind.
+        // A list without this cluster is incomplete: the hub has not responded yet, or does not serve the
+        // kind.
         if self.at_hub.find(NAMESPACE, &self.name).is_none() {
             return Ok(());
         }
         self.at_hub.wait_synced().await;
-        // First, because a new member may have the CIDRs of one that has gone.
+        // Delete first, because a new member may reuse the CIDRs of a removed one.
         for local in self.local.list() {
             if self.at_hub.find(NAMESPACE, refs::name(&*local)).is_none() {
                 crate::delete::<ClusterProfile>(&self.client, NAMESPACE, refs::name(&*local)).await?;

@@ -1,14 +1,16 @@
-//! Bounds of the network between clusters. The CRD repeats those of one object.
+//! Limits of the inter-cluster network. The CRD schema repeats the per-object limits.
 
 use std::time::Duration;
 
-/// Nodes that one cluster publishes; the oldest come first.
+/// Maximum nodes that a cluster publishes, oldest first.
 pub const CLUSTER_NODES_MAX: usize = 1000;
-/// Nodes of all other clusters together. One takes at most 340 bytes of a ConfigMap's MiB.
+/// Maximum nodes across all other clusters. Each uses at most 340 bytes of a ConfigMap's 1 MiB.
 pub const REMOTE_NODES_MAX: usize = 3000;
-/// Endpoints of one node. Each is tried for ten seconds.
+/// Maximum endpoints per node. Each is tried for ten seconds.
 pub const ENDPOINTS_MAX: usize = 3;
-/// Nodes of one cluster with the same key. The true holder must not be pushed out by one copy, and many copies would take for ever to try.
+/// Maximum number of nodes in a cluster that may publish the same public key. Two are allowed so that a node
+/// that copies a key cannot displace its real owner. Trying more candidates would take too long.
 pub const KEY_CLAIMS_MAX: usize = 2;
-/// How long changes are collected. A member that writes all the time causes one write in this time in each of the others.
+/// How long changes are batched. A constantly writing member causes at most one write per interval in each
+/// other member.
 pub const BATCH_DELAY: Duration = Duration::from_secs(1);

@@ -1,10 +1,10 @@
-//! Which Placements hold an object in a member. Pure.
+//! Tracks an object's holders: the Placements that keep it in a member. Performs no I/O.
 //!
-//! The object records them. Only a Work that exists and does not name the object takes a Placement off that record, so a Work that has
-//! vanished orders nothing.
+//! An annotation on the object lists the Placements that hold it. A Placement is removed from that list only
+//! if its Work exists and no longer contains the object. A missing Work therefore never causes a deletion.
 //!
-//! A Work from a backup holds objects under a new name, `PLACEMENT@REVISION`. So it can take away only the objects that it has named
-//! since the restore, and not those that were placed after the backup.
+//! A Work restored from a backup uses a new holder name, `PLACEMENT@REVISION`. It can therefore remove only
+//! objects that it has listed since the restore, and not those placed after the backup.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,17 +15,17 @@ use serde_json::Value;
 
 use super::{kinds::Work, limits};
 
-/// The annotation of a placed object with the names of its Placements.
+/// Annotation on a placed object that lists the names of its Placements.
 pub(super) const HOLDERS: &str = "multicluster.kontiki.io/placements";
-/// The annotation of a Work with the revision at which the hub was last restored.
+/// Work annotation that holds the revision at which the hub was last restored.
 pub(super) const RESTORED: &str = "multicluster.kontiki.io/restored";
 
-/// What the Works of one namespace ask for.
+/// The objects requested by the Works of one namespace.
 #[derive(Default, PartialEq)]
 pub(super) struct Orders {
     /// The Placements that have a Work.
     present: BTreeSet<String>,
-    /// By the id of an object, those that name it.
+    /// The Placements that list each object, by object ID.
     naming: BTreeMap<String, BTreeSet<String>>,
 }
 
@@ -45,7 +45,7 @@ impl Orders {
         orders
     }
 
-    /// The next value of the annotation, given the present one.
+    /// Computes the new holders annotation from the current one.
     pub(super) fn holders(&self, id: &str, recorded: &str) -> String {
         let naming = self.naming.get(id).into_iter().flatten().map(String::as_str);
         let is_renamed =
@@ -57,7 +57,7 @@ impl Orders {
     }
 }
 
-/// The present value of the annotation.
+/// Returns an object's current holders annotation.
 pub(super) fn recorded(object: &Value) -> &str {
     api::meta::annotation(object, HOLDERS).unwrap_or("")
 }
@@ -70,7 +70,7 @@ mod tests {
 
     #[test]
     fn only_its_own_work_takes_a_placement_off_an_object() {
-        // Recorded, the Works that name the object, the other Works, expected.
+        // Recorded holders, Works that list the object, other Works, and expected holders.
         let rows = [
             ("", "web", "", "web"),
             ("web", "", "", "web"),
@@ -80,7 +80,7 @@ mod tests {
             ("db,web", "db", "web", "db"),
             ("db,web", "", "web", "db"),
             ("db,web", "", "db web", ""),
-            // After a restore, and after a second one.
+            // Cases after a first and a second hub restore.
             ("web", "", "web@7", "web"),
             ("web", "web@7", "", "web@7"),
             ("web@7", "", "web@7", ""),

@@ -10,10 +10,10 @@ use serde_json::Value;
 
 use crate::kind::kind;
 
-/// Replicas by the name of the cluster.
+/// Replica counts by cluster name.
 pub(super) type Shares = BTreeMap<String, i32>;
 
-/// Which objects of a namespace go to which clusters.
+/// Selects objects in a namespace and the clusters to copy them to.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Placement {
     pub(super) metadata: ObjectMeta,
@@ -44,7 +44,7 @@ pub(super) struct Spec {
     pub(super) failover: Option<Failover>,
 }
 
-/// A resource as RBAC names it.
+/// An API group and resource name, as in an RBAC rule.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Resource {
     #[serde(default)]
@@ -81,7 +81,7 @@ pub(super) struct Override {
     pub(super) patch: Value,
 }
 
-/// The schema has the defaults.
+/// Failover timers. The CRD schema supplies the defaults.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Failover {
@@ -89,7 +89,7 @@ pub(super) struct Failover {
     pub(super) return_after_seconds: i64,
 }
 
-/// The sums for users, and all that the next plan must know of this one.
+/// The totals shown to users, and all state that the next plan needs.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct Status {
@@ -104,7 +104,7 @@ pub(super) struct Status {
 pub(super) struct ClusterStatus {
     pub(super) name: String,
     pub(super) state: State,
-    /// When the timer that ends this state began, if one runs.
+    /// When this state's timer started, if one is running.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) since: Option<Time>,
 }
@@ -113,11 +113,11 @@ pub(super) struct ClusterStatus {
 pub(super) enum State {
     #[default]
     Healthy,
-    /// Out of reach, and nobody stands in for it.
+    /// Unreachable, and its replicas have not failed over.
     Unreachable,
-    /// Out of reach, and the others run its share.
+    /// Unreachable, and other clusters run its share.
     FailedOver,
-    /// In reach again, and the others still run its share.
+    /// Reachable again, but other clusters still run its share.
     Returning,
 }
 
@@ -128,12 +128,13 @@ pub(super) struct WorkloadStatus {
     pub(super) shares: Shares,
 }
 
-/// What one Placement asks of one member.
+/// The desired state of one Placement in one member.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Work {
     pub(super) metadata: ObjectMeta,
     pub(super) spec: WorkSpec,
-    /// The member wrote it, so nothing in it may keep the Work from being decoded. See `report`.
+    /// The status that the member reports. It is untyped so that a member cannot make the Work undecodable by
+    /// writing an invalid status. See the `report` module.
     #[serde(default)]
     pub(super) status: Value,
 }
@@ -145,7 +146,8 @@ kind!(Work, "multicluster.kontiki.io", "v1alpha1", "works", NamespaceResourceSco
 pub(super) struct WorkSpec {
     /// The Pod Security level that the namespace enforces at the hub, or empty.
     pub(super) pod_security: String,
-    /// Whether others run the member's share. Its end makes a new generation, which only a member that is really back can report.
+    /// Whether this member's replicas have failed over to other clusters. Clearing the flag increments the
+    /// Work's generation, so a status for the new generation proves that the member has recovered.
     pub(super) failed_over: bool,
     pub(super) manifests: Vec<Manifest>,
 }
@@ -173,20 +175,20 @@ pub(super) fn namespaces() -> GroupVersionResource {
     GroupVersionResource::new("", "v1", "namespaces")
 }
 
-/// The name of the Works of a Placement. The name of a namespace has no dot.
+/// Returns the name of a Placement's Works. It is unambiguous, because namespace names contain no dots.
 pub(super) fn work_name(namespace: &str, placement: &str) -> String {
     format!("{namespace}.{placement}")
 }
 
 impl Work {
-    /// Namespace and name of its Placement.
+    /// Returns the namespace and name of this Work's Placement.
     pub(super) fn placement(&self) -> (&str, &str) {
         self.metadata.name.as_deref().and_then(|name| name.split_once('.')).unwrap_or_default()
     }
 }
 
 impl Resource {
-    /// Reads `deployments.apps` or `services`.
+    /// Parses text such as `deployments.apps` or `services`.
     pub(super) fn parse(text: &str) -> Self {
         let (resource, group) = text.split_once('.').unwrap_or((text, ""));
         Self { group: group.to_owned(), resource: resource.to_owned() }
@@ -209,7 +211,7 @@ impl Manifest {
         api::meta::name(&self.object)
     }
 
-    /// What tells it from the others of its namespace, such as `services/web`.
+    /// Returns an ID that is unique within the namespace, such as `services/web`.
     pub(super) fn id(&self) -> String {
         format!("{}/{}", self.of, self.name())
     }

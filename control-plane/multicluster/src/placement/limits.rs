@@ -1,28 +1,30 @@
-//! Every bound of placement, with unit, value and reason. The schemas repeat those that the API enforces.
+//! Placement limits and timeouts. The CRD schemas repeat those that the API enforces.
 
 use std::time::Duration;
 
-/// Entries of `spec.objects`. Each costs an authorization check of 350,000 out of a policy's budget of 10,000,000.
+/// Maximum entries in `spec.objects`. Each needs an authorization check that costs 350,000 of a policy's CEL
+/// budget of 10,000,000.
 pub(super) const SELECTORS_MAX: usize = 24;
-/// Objects that one Placement copies: an application, not a namespace full of them.
+/// Maximum objects per Placement. Sized for one application.
 pub(super) const OBJECTS_MAX: usize = 200;
-/// Objects of one resource that the hub reads for a Placement's selectors, with those that controllers have made.
+/// Maximum objects per resource that the hub reads for a Placement's selectors, including controller-owned
+/// objects.
 pub(super) const MATCHES_MAX: usize = 2 * OBJECTS_MAX;
-/// Bytes of JSON in one Work, which the store must hold as one value.
+/// Maximum bytes of JSON per Work, which must fit in one store value.
 pub(super) const WORK_BYTES_MAX: usize = 1 << 20;
-/// Resources that a member remembers for one namespace, and lists in each pass.
+/// Maximum resources that a member tracks per namespace and lists in each reconcile.
 pub(super) const RESOURCES_MAX: usize = 64;
-/// Placements that one object records. They are 4 KiB of an annotation at most.
+/// Maximum Placements recorded on one object. Limits the annotation to 4 KiB.
 pub(super) const HOLDERS_MAX: usize = 64;
-/// Characters of a message, also of one that a member wrote.
+/// Maximum characters in a status message, including those written by members.
 pub(super) const MESSAGE_CHARS_MAX: usize = 512;
-/// How long changes are collected before a pass. It also bounds the work that a member's status updates can cause.
+/// How long changes are batched before a reconcile. Also limits the load from a member's status updates.
 pub(super) const BATCH_DELAY: Duration = Duration::from_millis(250);
-/// Time until the next pass after a write has failed. It does not grow, because a timer of fail-over may be running.
+/// Retry delay after a failed write. There is no backoff, because a failover timer may be running.
 pub(super) const RETRY_PERIOD: Duration = Duration::from_secs(5);
-/// Works for one member.
+/// Maximum Works per member.
 pub(super) const WORKS_MAX: u32 = 5_000;
-/// Time between two passes without a change, for what no watch reports: new rights, new resources, a name that became free.
+/// Resync interval, for changes that no watch reports: new permissions, new resources and freed names.
 pub(super) const RESYNC_PERIOD: Duration = Duration::from_secs(30);
-/// How long a member waits for the hub in one call, so that it goes on repairing drift without it.
+/// Timeout for a member's calls to the hub, so that drift correction continues while the hub is down.
 pub(super) const HUB_TIMEOUT: Duration = Duration::from_secs(5);

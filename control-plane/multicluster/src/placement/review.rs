@@ -1,7 +1,8 @@
 //! Checks a Placement against the hub's current authorization and admission rules.
 //!
-//! Neither the result of an override nor a pod that runs in a member is ever written at the hub. Both are therefore submitted as dry
-//! runs before they are sent.
+//! Objects modified by overrides, and the pods that run in members, are never written to the hub, so they
+//! would bypass its admission control. Both are therefore submitted to the hub as dry runs before the objects
+//! are sent to members.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,7 +24,8 @@ use super::{
 };
 use crate::{Server, names::GROUP};
 
-/// For each workload resource: its pod template, the kind that owns its pods, and the service account that creates them.
+/// Each entry is (workload resource, pod template path, kind that owns the pods, service account that creates
+/// the pods).
 const WORKLOADS: [(&str, &str, &str, &str); 7] = [
     ("deployments.apps", "/spec/template", "ReplicaSet", "replicaset-controller"),
     ("replicasets.apps", "/spec/template", "ReplicaSet", "replicaset-controller"),
@@ -34,7 +36,8 @@ const WORKLOADS: [(&str, &str, &str, &str); 7] = [
     ("replicationcontrollers", "/spec/template", "ReplicationController", "replication-controller"),
 ];
 
-/// Describes a permission that the author would need to write the Placement now, and does not have.
+/// Rechecks the author's permissions for the Placement. Returns a description of a missing permission, if
+/// any.
 pub(super) async fn missing_permission(
     client: &Client,
     placement: &Placement,
@@ -84,9 +87,10 @@ async fn allows_any(client: &Client, reviews: &[SubjectAccessReview]) -> Result<
     Ok(false)
 }
 
-/// The new and changed objects of a plan that the hub does not admit, by cluster and [`Manifest::id`].
+/// Returns the plan's new and changed objects that the hub's admission rejects, keyed by cluster and
+/// [`Manifest::id`].
 ///
-/// A change of replicas alone is not reviewed, so fail-over does not depend on admission webhooks.
+/// Replica-only changes are not reviewed, so failover does not depend on admission webhooks.
 pub(super) async fn refusals(
     server: &dyn Server,
     observed: &Observed<'_>,
@@ -96,7 +100,7 @@ pub(super) async fn refusals(
     // Without an author, the plan has no new objects.
     let Some(author) = &observed.placement.author else { return refused };
     for source in &observed.sources.objects {
-        // Most clusters get the same object.
+        // Cache the admission results, because most clusters get the same object.
         let mut verdicts: Vec<(Manifest, Option<Status>)> = Vec::new();
         for cluster in observed.clusters {
             let planned = plan.works.get(&cluster.name).and_then(|work| copy_of(source, &work.manifests));
@@ -117,7 +121,8 @@ pub(super) async fn refusals(
     refused
 }
 
-/// A member's copy of an object. A Deployment gets the original's replicas instead of the member's share.
+/// Returns a member's copy of an object. For a Deployment, the original replica count replaces the member's
+/// share.
 fn copy_of(source: &Manifest, manifests: &[Manifest]) -> Option<Manifest> {
     let mut copy = manifests.iter().find(|one| one.of == source.of && one.name() == source.name())?.clone();
     if let Some(replicas) = copy.object.pointer_mut("/spec/replicas").filter(|_| source.of.is_deployments()) {
@@ -142,7 +147,8 @@ async fn admit(
     }
 }
 
-/// Submits a creation rather than an update, because an override may set immutable fields.
+/// Submits the object as a dry-run create. An update could fail, because an override may set immutable
+/// fields.
 async fn dry_run(
     server: &dyn Server,
     user: &Author,
@@ -156,13 +162,13 @@ async fn dry_run(
     let (objects, options) =
         (server.connect(&user.username, &groups), WriteOptions { dry_run: true, ..WriteOptions::default() });
     match objects.create(&target, object.to_string().into(), &options).await {
-        // Storage finds the original only after admission has passed.
+        // `AlreadyExists` from storage means that admission passed.
         Err(status) if status.is(Reason::AlreadyExists) && !status.is_from_webhook() => Ok(()),
         outcome => outcome.map(drop),
     }
 }
 
-/// A pod like those of a workload, and the user who would create it.
+/// Builds a representative pod for a workload, and the user that would create it.
 fn pod_of(workload: &Manifest, uid: &str) -> Option<(Author, Manifest)> {
     let (object, resource) = (&workload.object, workload.of.to_string());
     let (_, pointer, owner, account) = WORKLOADS.into_iter().find(|row| row.0 == resource)?;

@@ -1,4 +1,4 @@
-//! The informers that exporter and importer share, read by the name of a Service.
+//! The informers shared by the exporter and importer, indexed by Service.
 
 use std::sync::Arc;
 
@@ -14,11 +14,11 @@ use super::{
 };
 use crate::Member;
 
-/// Slices and the exports at the hub, by `namespace/name` of their Service.
+/// Index of slices and hub exports by the Service's `namespace/name`.
 const BY_SERVICE: &str = "clusterset-service";
-/// The exports at the hub, by the namespace of their Service.
+/// Index of hub exports by the Service's namespace.
 const BY_NAMESPACE: &str = "clusterset-namespace";
-/// Imported slices, by `namespace/name` of their import.
+/// Index of imported slices by the import's `namespace/name`.
 const BY_IMPORT: &str = "clusterset-import";
 
 #[derive(Clone)]
@@ -59,7 +59,8 @@ impl Cache {
             .watches(&self.published, |change| change.object().service().into_iter().collect())
     }
 
-    /// Queues the Services that depend on a cluster when it changes, and all of `local` once the hub has answered.
+    /// When a member cluster changes, enqueues the Services that depend on that cluster. Also enqueues every
+    /// object in `local` once the hub's exports have been listed.
     pub fn follow<K: Object>(&self, context: &Context, queue: &Queue<ObjectKey>, local: &Informer<K>) {
         let (cache, queued) = (self.clone(), queue.clone());
         self.member.clusters.on_change(move |name| {
@@ -79,7 +80,7 @@ impl Cache {
         });
     }
 
-    /// The export of this cluster, if it has one: what it exports, or why it is not valid.
+    /// Returns this cluster's export of the Service, if any, or the reason that it is invalid.
     pub fn local(&self, key: &ObjectKey) -> Option<Result<LocalExport, Verdict>> {
         self.exports.get(key).filter(|export| !refs::is_terminating(&**export))?;
         let spec = export::spec(self.services.get(key).as_deref());
@@ -88,7 +89,8 @@ impl Cache {
         )
     }
 
-    /// The exports of all members, [ranked](merge::ranked). Nothing is known until the hub has answered.
+    /// Returns all members' exports, [ranked](merge::ranked), or `None` until they have been listed from the
+    /// hub.
     pub fn ranked(&self, key: &ObjectKey) -> Option<Vec<Export>> {
         self.knows_hub().then(|| {
             let all =
@@ -100,7 +102,7 @@ impl Cache {
         })
     }
 
-    /// The Services of a namespace that some member exports.
+    /// Returns the Services in a namespace that any member exports.
     pub fn exported_in(&self, namespace: &str) -> Vec<ObjectKey> {
         self.published
             .by_index(BY_NAMESPACE, namespace)
@@ -109,13 +111,14 @@ impl Cache {
             .collect()
     }
 
-    /// The endpoints of all exports of a member.
+    /// Counts the endpoints in all of a member's exports.
     pub fn endpoints_of(&self, member: &str) -> usize {
         let exports = self.published.in_namespace(&crate::names::namespace_of(member));
         exports.iter().flat_map(|export| &export.spec.slices).map(|slice| slice.endpoints.len()).sum()
     }
 
-    /// Whether the exports of this cluster have been listed. Until then a missing one has not been withdrawn.
+    /// Returns whether the local exports have been listed. Until then, a missing export must not be treated
+    /// as deleted.
     pub fn knows_exports(&self) -> bool {
         self.exports.revision() > 0
     }
@@ -124,7 +127,8 @@ impl Cache {
         self.slices.by_index(BY_IMPORT, &key.to_string())
     }
 
-    /// An informer also counts as synced when its resource is not served, as by a hub that is starting. Only a list has a revision.
+    /// Returns whether the hub's exports have been listed. Checks the revision, because an informer also
+    /// counts as synced while a starting hub does not serve its resource.
     fn knows_hub(&self) -> bool {
         self.published.revision() > 0
     }

@@ -1,4 +1,4 @@
-//! What a member publishes of a Service. Pure.
+//! Converts a Service and its endpoints to their exported form. Performs no I/O.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,7 +18,7 @@ use super::{
 };
 use crate::Cluster;
 
-/// What clients need to know of the Service of an export, or the condition `Valid` if it cannot be exported.
+/// Returns a Service's exported spec, or a false `Valid` condition if it cannot be exported.
 pub fn spec(service: Option<&Service>) -> Result<ImportSpec, Verdict> {
     let Some((metadata, spec)) = service.and_then(|one| Some((&one.metadata, one.spec.as_ref()?))) else {
         return Err(Verdict::new(false, "NoService", "there is no Service of this name"));
@@ -54,7 +54,7 @@ pub fn spec(service: Option<&Service>) -> Result<ImportSpec, Verdict> {
     })
 }
 
-/// The endpoints that other clusters can reach, and how many are left out.
+/// Returns the endpoints that other clusters can reach, and the number of omitted endpoints.
 pub fn slices(own: &Cluster, slices: &[Arc<EndpointSlice>]) -> (Vec<ExportedSlice>, usize) {
     let mut groups: BTreeMap<(String, Vec<Port>), Vec<ExportedEndpoint>> = BTreeMap::new();
     let mut left_out = 0;
@@ -69,7 +69,7 @@ pub fn slices(own: &Cluster, slices: &[Arc<EndpointSlice>]) -> (Vec<ExportedSlic
     }
     let mut exported = Vec::new();
     for ((address_type, ports), mut endpoints) in groups {
-        // An endpoint that moves is in two slices for a moment.
+        // An endpoint can briefly appear in two slices while it moves between them.
         let mut seen = BTreeSet::new();
         endpoints.sort_by_key(|one| (one.state, one.address));
         endpoints.retain(|one| seen.insert(one.address));
@@ -84,7 +84,7 @@ pub fn slices(own: &Cluster, slices: &[Arc<EndpointSlice>]) -> (Vec<ExportedSlic
     (exported, left_out)
 }
 
-/// Where the endpoints of a slice listen, by the names of the Service's ports.
+/// Returns a slice's target ports, named after the Service's ports.
 pub fn target_ports(slice: &EndpointSlice) -> Vec<Port> {
     let ports = slice.ports.iter().flatten().filter_map(|port| {
         Some(Port {

@@ -1,45 +1,48 @@
-//! Bounds of exports and imports. The schemas in `hub.yaml` repeat those of one export.
+//! Limits on exports and imports. The schemas in `hub.yaml` repeat the per-export limits.
 
 use std::time::Duration;
 
-/// Services that one member may export. Each takes an address of the Service CIDR in every member.
+/// Maximum exports per member. Each uses an address from the Service CIDR of every member.
 pub const EXPORTS_MAX: u32 = 500;
 
-/// Ports of an export, and of an import.
+/// Maximum ports per export or import.
 pub const PORTS_MAX: usize = 100;
 
-/// Slices of an export. Each address family needs one, and a second while a rollout changes the target ports.
+/// Maximum number of slices per export. Each address family needs one slice, plus a second one while a
+/// rollout changes the target ports.
 pub const SLICES_MAX: usize = 4;
 
-/// Endpoints of one of them: the most that an EndpointSlice may have. Ready ones come first.
+/// Maximum endpoints per exported slice, equal to the EndpointSlice limit. Ready endpoints take priority.
 pub const SLICE_ENDPOINTS_MAX: usize = 1000;
 
-/// Endpoints that one member may export in all. Every node of every other member holds them in memory.
+/// Maximum endpoints across a member's exports. Every node of every other member keeps them in memory.
 pub const MEMBER_ENDPOINTS_MAX: usize = 20_000;
 
-/// Endpoints that are imported of each slice of a member that exports more. Its Services still answer.
+/// Endpoints imported per slice from a member over [`MEMBER_ENDPOINTS_MAX`], so that its Services remain
+/// reachable.
 pub const REDUCED_SLICE_ENDPOINTS_MAX: usize = 20;
 
-/// How often an import with reduced slices looks whether their member is within its bound again.
+/// Interval for rechecking whether the member behind a truncated import is within its limit again.
 pub const REDUCED_IMPORT_RETRY: Duration = Duration::from_secs(60);
 
-/// Exported labels, and exported annotations.
+/// Maximum exported labels and, separately, exported annotations.
 pub const METADATA_ENTRIES_MAX: usize = 32;
 
-/// Bytes of the value of an exported annotation.
+/// Maximum size of an exported annotation value, in bytes.
 pub const ANNOTATION_BYTES_MAX: usize = 1024;
 
-/// Seconds of session affinity: the most that a Service may have.
+/// Maximum session affinity timeout in seconds, equal to the Service limit.
 pub const AFFINITY_SECONDS_MAX: i32 = 86_400;
 
-/// Time for a write at the hub. It holds a worker, and the conditions of other exports wait for one.
+/// Timeout for a write to the hub. A pending write occupies a worker and can delay the conditions of other
+/// exports.
 pub const HUB_WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How often we look whether the exports at the hub have been listed, until they have.
+/// Polling interval while waiting for the initial list of the hub's exports.
 pub const HUB_LIST_POLL: Duration = Duration::from_millis(250);
 
-/// Time until the next try when a cache has not shown an object that exists.
+/// Retry delay when a cache does not yet have an existing object.
 pub const STALE_CACHE_RETRY: Duration = Duration::from_millis(500);
 
-/// Time until the next try when an object of somebody else has a name that an import needs.
+/// Retry delay when an unrelated object has a name that an import needs.
 pub const NAME_CONFLICT_RETRY: Duration = Duration::from_secs(30);

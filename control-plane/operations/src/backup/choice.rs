@@ -1,7 +1,7 @@
 //! Chooses the backup to restore from a location.
 //!
-//! Backups are ranked by revision, because the time in a name is only as good as its server's clock. If they do not form one history,
-//! the operator must choose.
+//! Backups are ranked by revision, because the timestamp in a name depends on the server's clock. If they do
+//! not form a single history, the operator must choose.
 
 use std::collections::BTreeMap;
 
@@ -12,14 +12,15 @@ use super::{Error, Key, Location, Verified, archive};
 struct Candidate {
     name: String,
     cluster: Option<String>,
-    /// The ID of the store, which every restore changes.
+    /// Store cluster ID, which changes with every restore.
     store: u64,
     revision: i64,
 }
 
-/// The name and content of the verified backup with the newest data. `progress` is told about each backup that is passed over. Blocks.
+/// Returns the name and contents of the valid backup with the newest data. Reports each skipped backup to
+/// `progress`. Blocking.
 pub fn choose(location: &Location, key: &Key, progress: &dyn Fn(&str)) -> Result<(String, Verified), Error> {
-    // Any other failure, such as one of the network, says nothing about the backup.
+    // Skip only invalid archives. Other errors, such as network errors, do not mean that the backup is bad.
     let skip = |name: &str, why: Error| {
         if !why.is_in_archive() {
             return Err(why);
@@ -56,13 +57,14 @@ pub fn choose(location: &Location, key: &Key, progress: &dyn Fn(&str)) -> Result
     Err(failure)
 }
 
-/// The names, best first. `by_time` has the oldest first.
+/// Returns the backup names, best first. `by_time` must be sorted oldest first.
 fn rank(by_time: &[Candidate]) -> Result<Vec<&str>, Error> {
     let mut ranked: Vec<&Candidate> = by_time.iter().collect();
     ranked.sort_by_key(|candidate| candidate.revision);
     let Some(best) = ranked.last() else { return Ok(Vec::new()) };
     let clusters: Vec<&String> = by_time.iter().filter_map(|one| one.cluster.as_ref()).collect();
-    // The original made backups after a copy was restored from it, as in a rehearsal.
+    // Detect that the original cluster kept creating backups after a copy was restored, as in a restore
+    // drill.
     let has_forked =
         by_time.iter().skip_while(|one| one.store != best.store).any(|one| one.store != best.store);
     if has_forked || clusters.windows(2).any(|pair| pair[0] != pair[1]) {

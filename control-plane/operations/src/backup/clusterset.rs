@@ -8,13 +8,14 @@ use multicluster::{names, restore};
 use registry::Registry;
 use serde_json::Value;
 
-/// Suspends the members at the first start after a restore from a backup. The server must not serve if this fails.
+/// Suspends cluster set members on the first start after a restore from a backup. The server must not serve
+/// requests if this fails.
 #[boxed]
 pub async fn suspend_members(data_dir: &Path, registry: &Registry) -> Result<(), Status> {
     if !super::restore::is_from_backup(data_dir).map_err(Status::internal)? {
         return Ok(());
     }
-    // Other clusters must start even if their Secrets cannot be decrypted yet.
+    // Clusters that are not hubs must start even if their Secrets cannot be decrypted yet.
     let mut is_hub = false;
     let mut note = |namespace: &mut Value| is_hub |= names::member_of(meta::name(namespace)).is_some();
     registry.edit_restored("namespaces", &mut note).await?;

@@ -1,7 +1,7 @@
 //! The key that encrypts a cluster's backups.
 //!
-//! It is the file `backup.key` among the shared keys, and is generated with them. No rotation changes it: the copy that the operator took
-//! on the first day opens every later backup.
+//! It is generated with the shared cluster keys and stored next to them as `backup.key`. It is never rotated,
+//! so the operator's original copy decrypts every later backup.
 
 use std::{fmt, path::Path, str::FromStr};
 
@@ -11,12 +11,12 @@ use aws_lc_rs::hmac;
 use super::{Error, hex};
 use crate::files::read;
 
-/// A backup key: an X25519 identity of age, `AGE-SECRET-KEY-1...`.
+/// A backup key: an age X25519 identity, `AGE-SECRET-KEY-1...`.
 #[derive(Clone)]
 pub struct Key(pub(super) Identity);
 
 impl Key {
-    /// The key of the cluster whose shared keys are in this directory.
+    /// Reads the cluster's backup key from `pki_dir`.
     pub fn of_cluster(pki_dir: &Path) -> Result<Self, Error> {
         let path = pki_dir.join("backup.key");
         if pki_dir.is_dir() && matches!(path.try_exists(), Ok(false)) {
@@ -33,7 +33,7 @@ impl Key {
         Self(Identity::generate())
     }
 
-    /// Eight hexadecimal digits that tell keys apart, and reveal nothing about them.
+    /// Returns eight hexadecimal digits that identify the key without revealing it.
     pub(super) fn id(&self) -> String {
         hex(&self.derive("id").as_ref()[..4])
     }
@@ -43,12 +43,13 @@ impl Key {
         hex(self.derive("proof").as_ref())
     }
 
-    /// The password of a volume's restic repository: the HMAC-SHA256 of `volume/NAME` under the text of this key, in hexadecimal.
+    /// Derives a volume's restic repository password: the hex-encoded HMAC-SHA256 of `volume/NAME`, keyed
+    /// with this key's text form.
     pub fn volume_password(&self, volume: &str) -> String {
         hex(self.derive(&format!("volume/{volume}")).as_ref())
     }
 
-    /// Authenticates a volume's catalog. Nodes cannot compute this from the repository's password.
+    /// Computes the MAC for a volume's catalog. Nodes cannot derive the MAC from the repository password.
     pub(crate) fn catalog_mac(&self, volume: &str, json: &str) -> String {
         hex(self.derive(&format!("catalog/{volume}/{json}")).as_ref())
     }
@@ -68,7 +69,7 @@ impl fmt::Display for Key {
 impl FromStr for Key {
     type Err = Error;
 
-    /// Skips comments, which `age-keygen` writes.
+    /// Parses a key, skipping the comment lines that `age-keygen` writes.
     fn from_str(text: &str) -> Result<Self, Error> {
         if text.starts_with("kontiki-backup-") {
             return Err(Error::OldFormat);

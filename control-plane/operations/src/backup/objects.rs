@@ -1,4 +1,5 @@
-//! Decrypts the objects in a snapshot as a restored server would: with the keys in the archive, and not those of this machine.
+//! Decrypts the objects in a snapshot as a restored server would: with the archived keys instead of the local
+//! ones.
 
 use std::path::{Path, PathBuf};
 
@@ -10,17 +11,19 @@ use tokio::runtime::{Builder, Runtime};
 use super::{Error, Manifest, archive};
 use crate::pki::Pki;
 
-/// The store's key of a join token, without the token's ID.
+/// Store key prefix of join tokens, followed by the token ID.
 const JOIN_TOKEN: &[u8] = b"/registry/core/secrets/kube-system/bootstrap-token-";
 
 pub(super) struct Inspector {
     encryption: Encryption,
-    /// For calls to a key management service.
+    /// Runtime for KMS calls.
     runtime: Runtime,
-    /// The key whose versions are being read. The newest comes first, and a restore discards the others.
+    /// The store key whose versions are being read. The newest version comes first, and a restore discards
+    /// the others.
     group: Vec<u8>,
     pub(super) join_tokens: Vec<String>,
-    /// The first failure. Later objects are not decrypted, because each could wait for a KMS that is down.
+    /// The first decryption failure. Later objects are not decrypted, because each attempt could block on an
+    /// unavailable KMS.
     pub(super) undecryptable: Option<Undecryptable>,
 }
 
@@ -30,7 +33,7 @@ impl Inspector {
             Some(path) => (PathBuf::from(path), manifest.files()?),
             None => (Pki::encryption_path(Path::new("")), archive::decode(&manifest.keys)?),
         };
-        // The option may be relative, while the archive has absolute paths.
+        // The configured path may be relative, but paths in the archive are absolute.
         let tail = path.strip_prefix(".").unwrap_or(&path);
         let content = files
             .get(&path)
@@ -46,7 +49,7 @@ impl Inspector {
         Ok(Self { encryption, runtime, group: Vec::new(), join_tokens: Vec::new(), undecryptable: None })
     }
 
-    /// Takes the next entries of the snapshot. Blocks.
+    /// Inspects the next batch of snapshot entries. Blocking.
     pub(super) fn inspect(&mut self, entries: &[(Bytes, Bytes)]) -> Result<(), Error> {
         for (entry, version) in entries.iter().filter(|(entry, _)| entry.first() == Some(&layout::VERSIONS)) {
             let (group, _) = layout::split_version_key(entry).map_err(store::backup::Error::from)?;

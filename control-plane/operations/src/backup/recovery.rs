@@ -1,4 +1,4 @@
-//! The steps from a backup source that an operator names to a restored data directory. All functions block.
+//! Restores a data directory from an operator-specified backup source. All functions block.
 
 use std::path::Path;
 
@@ -9,7 +9,8 @@ use super::{
     restore::{self, Archive, Member},
 };
 
-/// Restores the store and the keys from `source`, as [`open_source`] selects it. Configuration files in the archive are ignored.
+/// Restores the store and the keys from the archive that [`open_source`] selects for `source`. Ignores
+/// configuration files in the archive.
 pub fn restore_into(
     data_dir: &Path,
     member: Member,
@@ -26,8 +27,8 @@ pub fn restore_into(
     Ok(())
 }
 
-/// Verifies and opens `source`, which is an archive or a location whose newest archive is used. `force` accepts a named archive with
-/// objects that cannot be decrypted.
+/// Verifies and opens an archive. If `source` is a backup location, uses its newest archive. With `force`, an
+/// explicitly named archive is accepted even if some objects cannot be decrypted.
 pub fn open_source(
     source: &str,
     options: &Options,

@@ -1,28 +1,31 @@
-//! How a node learns of a new cluster CA: the ConfigMap `kube-system/kontiki-cluster-ca`, which a rotation writes.
+//! Distributes a new cluster CA to nodes through the ConfigMap `kube-system/kontiki-cluster-ca`, which a
+//! rotation writes.
 //!
-//! Whoever can write that ConfigMap must not gain the nodes by it. So a node takes a CA only if one that it trusts has cross-signed it.
+//! Write access to that ConfigMap must not grant control of the nodes, so a node accepts a new CA only if it
+//! is cross-signed by an already trusted CA.
 
 use std::collections::BTreeMap;
 
 use api::protected::{CLUSTER_CA, Protected};
 use k8s_openapi::api::core::v1::{ConfigMap, Node};
 
-/// Where the ConfigMap is.
+/// Namespace of the cluster CA ConfigMap.
 pub(crate) const NAMESPACE: &str = CLUSTER_CA.namespace;
-/// Annotation of a Node: the generation that the node uses.
+/// Node annotation with the CA generation that the node has adopted.
 pub(crate) const CONFIRMED: &str = "kontiki.io/ca-generation";
-/// Time for new tunnels to open, and for requests in the old ones to end. Once all nodes have confirmed, servers close the old ones.
+/// Time for new tunnels to open and for requests on old tunnels to finish. Servers close the old tunnels once
+/// all nodes have confirmed.
 const DRAIN: std::time::Duration = std::time::Duration::from_secs(5);
 
-/// The ConfigMap. All certificates are PEM.
+/// Contents of the cluster CA ConfigMap. All certificates are PEM-encoded.
 pub(crate) struct Announcement {
-    /// Names the phase.
+    /// Identifies the rotation phase.
     pub(crate) generation: String,
     /// The CAs to trust.
     pub(crate) trusted: String,
     /// The cross certificates, newest first.
     pub(crate) cross: String,
-    /// The CA that a node's certificates must be of; empty if any will do.
+    /// The CA that must have issued a node's certificates; empty to allow any.
     pub(crate) signer: String,
 }
 
@@ -45,7 +48,8 @@ impl Announcement {
         }
     }
 
-    /// Writes the node's CA file, renews its certificates if they are of another CA, and confirms. Doing it again changes nothing.
+    /// Writes the node's CA file, renews certificates issued by another CA, and confirms the generation.
+    /// Idempotent.
     pub(crate) async fn adopt(
         &self,
         options: &crate::NodeOptions,
@@ -64,7 +68,8 @@ impl Announcement {
             let Some(trusted) = endorsed(&self.trusted, &current, &self.cross) else {
                 return Err(Error::UnendorsedCa);
             };
-            // A bundle can be endorsed and still lack the CA that the servers use. The node could not learn of a correction then.
+            // Test the new CA bundle before saving it. Even a correctly cross-signed bundle may lack the
+            // servers' CA, and the node could then never connect to receive a corrected one.
             let tls = client::grpc::ClientTls { ca: trusted.clone().into_bytes(), ..options.tls()? };
             let mut trial = signing::session(options)?;
             trial.http = crate::http::Client::new(&tls)?;
@@ -83,7 +88,8 @@ impl Announcement {
             if !is_issued_by(&certificate, &self.signer) {
                 return Err(Error::WrongIssuer);
             }
-            // For pods that ask nodes and have read `ca.crt` only once, such as a metrics server.
+            // Add cross certificates for pods that connect to nodes and read `ca.crt` only once, such as
+            // metrics-server.
             let chain = crate::pki::with_cross_certificates(&certificate, &self.cross);
             if usage == Usage::Serving && chain != certificate {
                 write_private(path, chain.as_bytes())?;
@@ -93,7 +99,7 @@ impl Announcement {
         if !self.signer.is_empty() && self.signer != self.trusted {
             tokio::time::sleep(DRAIN).await;
         }
-        // On a new connection, which proves that the files work.
+        // Confirm over a new connection, which proves that the new files work.
         let patch = &serde_json::json!({"metadata": {"annotations": {CONFIRMED: self.generation}}});
         let (session, name) = (signing::session(options)?, options.name.as_str());
         session.call(|api| async move { api.merge::<Node>("", name, patch).await }).await?;

@@ -1,6 +1,6 @@
-//! The ConfigMap `kube-public/cluster-info`: what a machine that joins must know of the cluster.
+//! The ConfigMap `kube-public/cluster-info`, which provides cluster settings to joining machines.
 //!
-//! The key `kubeconfig` is as kubeadm writes it. The key `settings` is ours.
+//! The `kubeconfig` key has kubeadm's format. The `settings` key is specific to Kontiki.
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -22,19 +22,19 @@ use crate::ServerOptions;
 
 pub(crate) const NAMESPACE: &str = CLUSTER_INFO.namespace;
 pub(crate) const NAME: &str = CLUSTER_INFO.name;
-/// Longest wait for the ConfigMap to be published, and the interval between reads.
+/// Timeout and poll interval when waiting for the ConfigMap to be published.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(30);
 const PUBLISH_POLL: Duration = Duration::from_millis(200);
 
-/// What all machines of a cluster must agree on, and where its servers are.
+/// Cluster-wide settings and server addresses.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Settings {
     /// The certificate of the cluster CA.
     pub(crate) ca: String,
-    /// The servers that live.
+    /// Addresses of the live servers.
     pub(crate) servers: Vec<SocketAddr>,
-    /// The port of the API.
+    /// The API server port.
     pub(crate) port: u16,
     pub(crate) virtual_ip: Option<IpAddr>,
     /// Pod CIDRs.
@@ -43,7 +43,7 @@ pub struct Settings {
     pub service_cidr: Cidrs,
     /// DNS suffix of the cluster.
     pub domain: String,
-    /// Encryption of the traffic between pods.
+    /// The encryption mode for pod-to-pod traffic.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod_encryption: Option<crate::PodEncryption>,
     #[serde(default)]
@@ -51,7 +51,7 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// Those of a server that is reached at `address`.
+    /// Returns the settings of the server at `address`.
     pub(crate) fn new(options: &ServerOptions, ca: &str, address: SocketAddr) -> Self {
         Self {
             ca: ca.to_owned(),
@@ -66,7 +66,7 @@ impl Settings {
         }
     }
 
-    /// Gives them to a server that has joined.
+    /// Applies the settings to the options of a joined server.
     pub(super) fn configure_server(&self, options: &mut ServerOptions) {
         options.apis = self.apis;
         options.pod_encryption = options.pod_encryption.or(self.pod_encryption);
@@ -76,19 +76,19 @@ impl Settings {
         options.domain.clone_from(&self.domain);
     }
 
-    /// What a node detects its address by.
+    /// Returns the inputs for a node's address detection.
     pub(super) fn network(&self) -> Network {
         let servers = self.servers.iter().map(SocketAddr::ip).collect();
         Network::new(servers, [self.cluster_cidr, self.service_cidr], self.virtual_ip)
     }
 
-    /// Where the API is reached, the virtual address first.
+    /// Returns the API URLs, virtual IP first.
     pub(super) fn urls(&self) -> Vec<String> {
         let first = self.virtual_ip.map(|ip| SocketAddr::new(ip, self.port));
         first.iter().chain(&self.servers).map(|address| format!("https://{address}")).collect()
     }
 
-    /// The ConfigMap.
+    /// Builds the `cluster-info` ConfigMap.
     pub(crate) fn config_map(&self) -> Value {
         let cluster =
             json!({"server": self.urls().first(), "certificate-authority-data": STANDARD.encode(&self.ca)});
@@ -101,19 +101,20 @@ impl Settings {
         })
     }
 
-    /// The address that other machines join with.
+    /// Returns the address that other machines use to join the cluster.
     pub(super) async fn join_address(client: &client::Client) -> Result<String, Error> {
         Ok(Self::of(&read(client).await?)?.urls().into_iter().next().unwrap_or_default())
     }
 
-    /// Those in the ConfigMap.
+    /// Parses the settings from the ConfigMap.
     pub(crate) fn of(config_map: &Protected<ConfigMap>) -> Result<Self, Error> {
         let settings = config_map.data.as_ref().and_then(|data| data.get("settings"));
         serde_json::from_str(settings.map_or("", String::as_str)).map_err(Error::ClusterInfo)
     }
 }
 
-/// Reads the ConfigMap, and waits for it if necessary: the first server becomes ready shortly before it publishes it.
+/// Reads the ConfigMap, waiting for it if necessary. The first server becomes ready shortly before the
+/// ConfigMap is published.
 pub(crate) async fn read(client: &client::Client) -> Result<Protected<ConfigMap>, client::Error> {
     let deadline = Instant::now() + PUBLISH_TIMEOUT;
     loop {

@@ -1,4 +1,4 @@
-//! The file `endpoint.json`, which tells administrators on a server's machine where its API and its keys are.
+//! The file `endpoint.json`, which records a server's API address and PKI directory for local administration.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
@@ -14,17 +14,20 @@ use crate::{ServerOptions, files::write_json};
 
 const FILE: &str = "endpoint.json";
 
-/// The API address and key directory of a server's last start. Defaults apply if the file is missing or unreadable.
+/// The API address and key directory recorded when the server last started. Defaults apply if the file is
+/// missing or unreadable.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct LocalServer {
     address: SocketAddr,
-    /// Relative if it is inside the data directory, which may be moved.
+    /// The key directory. Stored as a relative path if it is inside the data directory, so that the data
+    /// directory can be moved.
     pki_dir: PathBuf,
 }
 
 impl LocalServer {
-    /// Records that the server listens at `address`. A failure is only logged, because a server must start on a full disk.
+    /// Records the server's listen address. Errors are only logged, because startup must succeed even on a
+    /// full disk.
     pub fn record(options: &ServerOptions, address: SocketAddr) {
         let pki_dir = match options.pki_dir.strip_prefix(&options.data_dir) {
             Ok(relative) => relative.to_owned(),
@@ -35,7 +38,7 @@ impl LocalServer {
         }
     }
 
-    /// A `port` other than the recorded one is assumed to be on loopback.
+    /// Returns the local server's API address. Assumes loopback if `port` differs from the recorded port.
     pub(crate) fn address(data_dir: &Path, port: Option<u16>) -> SocketAddr {
         let recorded = Self::read(data_dir).map(|server| server.address);
         let port = port.or(recorded.map(|address| address.port())).unwrap_or(SERVER_PORT);

@@ -1,4 +1,5 @@
-//! Stores the inventories, one Secret for each server. They are Secrets because they hold hashes of Secrets.
+//! Stores each server's inventory of manifest objects in a Secret, because inventories contain hashes of
+//! Secrets.
 
 use std::collections::BTreeMap;
 
@@ -19,9 +20,12 @@ const PREFIX: &str = "kontiki-manifests-";
 const LABEL: &str = "kontiki.io/manifests";
 const DATA: &str = "inventory";
 
-/// The inventories of all servers, by the server's name. One that cannot be read is an error: it may list anything.
+/// Returns the inventories of all servers by server name. An unreadable inventory is an error, because it
+/// could list any object.
 ///
-/// One whose Lease is gone does not count, also before it is collected. A restore deletes the Leases, and may not bring back every file.
+/// An inventory is ignored once its server's Lease is gone, even if the inventory has not been garbage
+/// collected yet. This matters after a restore, which deletes the Leases and may not bring back every
+/// manifest file.
 pub(super) async fn list(client: &Client) -> Result<BTreeMap<String, Inventory>, PluginError> {
     let mut all = BTreeMap::new();
     let secrets = client.list::<Secret>(NAMESPACE, LABEL).await?;
@@ -42,7 +46,7 @@ pub(super) async fn list(client: &Client) -> Result<BTreeMap<String, Inventory>,
     Ok(all)
 }
 
-/// The server's Lease owns its inventory, so that a server that has left keeps no object from being deleted.
+/// Stores an inventory, owned by the server's Lease so that a departed server does not block pruning.
 pub(super) async fn store(client: &Client, server: &str, inventory: &Inventory) -> Result<(), PluginError> {
     let (name, lease) = (format!("{PREFIX}{server}"), format!("kontiki-{server}"));
     let uid = client.get::<Lease>(NAMESPACE, &lease).await?.metadata.uid.unwrap_or_default();
@@ -65,7 +69,7 @@ pub(super) async fn store(client: &Client, server: &str, inventory: &Inventory) 
     Ok(())
 }
 
-/// What the events of a server are about.
+/// Returns a reference to the server's inventory Secret, the subject of its events.
 pub(super) fn reference(server: &str) -> ObjectReference {
     ObjectReference {
         api_version: Some("v1".to_owned()),

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fmt};
 
 use serde::{Deserialize, Serialize};
 
-/// An object, whatever its API version: group, kind, namespace and name.
+/// Identifies an object independently of its API version: group, kind, namespace and name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Key(pub(super) String, pub(super) String, pub(super) String, pub(super) String);
 
@@ -18,28 +18,32 @@ impl fmt::Display for Key {
 /// One server's version of an object.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Entry {
-    /// Of the manifest; `None` once it is removed from the directory.
+    /// Hash of the manifest; `None` once it is removed from the directory.
     pub(super) hash: Option<String>,
-    /// A server that finds its manifest changed takes a higher one than all others. So no clocks are compared.
+    /// Logical clock. When its manifest changes, a server picks a generation above those of all other
+    /// servers.
     pub(super) generation: u64,
 }
 
-/// What the directory of one server holds, or held.
+/// The objects that are or were in one server's directory.
 pub(super) type Inventory = BTreeMap<Key, Entry>;
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Plan {
-    /// To be stored before anything is applied, so that a crash forgets no object.
+    /// Must be stored before applying, so that a crash leaves no object untracked.
     pub(super) inventory: Inventory,
     /// Objects that are not applied, each with the server that has a newer manifest.
     pub(super) overruled: BTreeMap<Key, String>,
-    /// Objects that were marked as removed in an earlier pass, each with a server that still has it, if one does.
+    /// Objects marked as removed in an earlier pass. Each is paired with a server that still has its
+    /// manifest, if any.
     ///
-    /// Marking comes first so that, of two servers that remove an object at once, at least one sees that the other has.
+    /// Objects are marked first so that, if two servers remove one concurrently, at least one sees the
+    /// other's removal.
     pub(super) removed: Vec<(Key, Option<String>)>,
 }
 
-/// `desired` has the hash of each manifest. Only if it `is_complete` is anything that it lacks removed.
+/// Plans one pass. `desired` maps each object to its manifest hash. Missing objects are removed only if
+/// `is_complete` is set.
 pub(super) fn plan(
     server: &str,
     desired: &BTreeMap<Key, String>,
@@ -85,7 +89,8 @@ mod tests {
         Key(String::new(), "ConfigMap".into(), "default".into(), "a".into())
     }
 
-    /// One pass of a server whose directory has this version of the object, or none.
+    /// Runs one pass for `server`. `hash` is the server's version of the manifest, or `None` if it has no
+    /// manifest.
     fn pass(
         all: &mut BTreeMap<String, Inventory>,
         server: &str,

@@ -1,4 +1,4 @@
-//! Rotation of the cluster's keys while it runs: `kontiki rotate`.
+//! Online rotation of the cluster's keys (`kontiki rotate`).
 //!
 //! ```text
 //!   kontiki rotate --POST--> any server --writes--> store: /kontiki/rotation/state         coordinator, state
@@ -9,11 +9,13 @@
 //!                                                           and confirms in an annotation of its Node
 //! ```
 //!
-//! A rotation is a list of phases, and a phase is the new text of some files. A phase begins only when all have confirmed the one
-//! before, so machines are at most one phase apart, and any two neighbouring phases work together. Each request of the command
-//! takes at most one step. Without requests the cluster stays in its phase, for any length of time.
+//! A rotation is a sequence of phases, each of which replaces some files. A phase starts only after all
+//! participants have confirmed the previous one, so machines are at most one phase apart, and adjacent phases
+//! are compatible. Each request advances at most one step. Without requests, the cluster stays in its current
+//! phase indefinitely.
 //!
-//! Private keys are made by a server, and travel encrypted in a key of the store that the Kubernetes API cannot reach.
+//! A server generates the private keys and distributes them in encrypted form through the store, in an entry
+//! that the Kubernetes API cannot access.
 
 pub mod administrator;
 mod catch_up;
@@ -34,14 +36,15 @@ use tonic::service::Routes;
 
 use crate::ServerOptions;
 
-/// Where servers answer. `GET` returns an [`Overview`]. `POST` takes a step and returns the [`Progress`].
+/// Path of the rotation endpoint. `GET` returns an [`Overview`]. `POST` advances one step and returns the
+/// [`Progress`].
 pub const PATH: &str = "/kontiki/rotation";
 
-/// What is rotated.
+/// The key to rotate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Key {
-    /// The cluster CA, and the store's.
+    /// The cluster CA and the store CA.
     Ca,
     /// The key that signs service account tokens.
     ServiceAccountKey,
@@ -50,7 +53,7 @@ pub enum Key {
 }
 
 impl Key {
-    /// What each phase does.
+    /// Returns a description of each phase.
     pub fn phases(self) -> &'static [&'static str] {
         match self {
             Self::Ca => &[
@@ -71,7 +74,7 @@ impl Key {
     }
 }
 
-/// The word of the command line.
+/// Formats the key as its `kontiki rotate` subcommand.
 impl fmt::Display for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
@@ -85,18 +88,18 @@ impl fmt::Display for Key {
 /// A request to [`PATH`].
 #[derive(Clone, Debug)]
 pub struct Request {
-    /// What is rotated.
+    /// The key to rotate.
     pub key: Key,
-    /// Whether a rotation is begun if none is under way.
+    /// Whether to start a rotation if none is in progress.
     pub may_begin: bool,
-    /// Nodes that are not waited for.
+    /// Nodes whose confirmation is not required.
     pub skipped_nodes: Vec<String>,
     /// Whether the old service account key is retired without waiting for pods to renew their tokens.
     pub is_urgent: bool,
 }
 
 impl Request {
-    /// The path with its query.
+    /// Returns the request path, including the query string.
     pub fn path(&self) -> String {
         let mut query = apiserver::endpoint::Query::default();
         query.push("key", self.key.to_string());
@@ -117,66 +120,67 @@ impl Request {
     }
 }
 
-/// Whom a rotation would involve.
+/// The participants of a rotation.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Overview {
-    /// The phase of the rotation under way, counted from 0.
+    /// Zero-based phase of the rotation in progress, if any.
     pub phase: Option<usize>,
     /// The names of the servers.
     pub servers: Vec<String>,
-    /// Those of them that take no connection.
+    /// Names of the unreachable servers.
     pub servers_away: Vec<String>,
-    /// How many nodes take part.
+    /// Number of participating nodes.
     pub nodes: usize,
-    /// Those of them that are not ready.
+    /// Names of the participating nodes that are not ready.
     pub nodes_not_ready: Vec<String>,
 }
 
-/// How far a rotation is.
+/// The progress of a rotation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Progress {
-    /// The phase, counted from 0; `None` when the rotation is complete.
+    /// Zero-based phase; `None` when the rotation is complete.
     pub phase: Option<usize>,
-    /// What the phase waits for, if anything.
+    /// The condition that blocks the current phase, if any.
     pub waiting: Option<Waiting>,
 }
 
-/// What a phase waits for.
+/// A condition that blocks a rotation phase.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Waiting {
-    /// Servers that have not confirmed it.
+    /// Servers that have not confirmed the phase.
     Servers(Vec<String>),
-    /// Nodes that have not confirmed it.
+    /// Nodes that have not confirmed the phase.
     Nodes(Vec<String>),
     /// Objects that are still to be rewritten.
     Objects,
-    /// Pods, which will all have renewed their tokens at this time, in Unix seconds.
+    /// Pod token renewal, which completes at this Unix time in seconds.
     Tokens(i64),
 }
 
-/// One server's part in rotations.
+/// Coordinates and applies key rotations on one server.
 pub struct Rotator {
-    /// The server.
+    /// Options of this server.
     pub options: ServerOptions,
-    /// Its registry.
+    /// This server's registry.
     pub registry: registry::Registry,
-    /// Its API server.
+    /// Handle to the API server.
     pub api: apiserver::Handle,
     /// An in-memory client with all permissions.
     pub client: client::Client,
-    /// The server's own member of the store.
+    /// The local store member.
     pub member: store::Handle,
-    /// Its etcd API, in memory.
+    /// In-process etcd API of the store member.
     pub etcd: Routes,
-    /// Called with the keys of each phase, to tell the controllers and `cluster-info` of a new CA.
+    /// Called with the keys of each phase, to propagate a new CA to the controllers and `cluster-info`.
     pub on_change: Box<dyn Fn(&crate::pki::Pki) + Send + Sync>,
 }
 
 impl Rotator {
-    /// Answers at [`PATH`] while the result lives. The API server holds it weakly, because it holds the API server.
+    /// Serves [`PATH`] until the returned `Arc` is dropped. The API server holds a weak reference, to avoid a
+    /// cycle.
     pub fn serve(self, server: &apiserver::Server) -> Arc<Self> {
         let rotator = Arc::new(self);
         server.serve_endpoint(PATH, Box::new(coordinator::Coordinator(Arc::downgrade(&rotator))));

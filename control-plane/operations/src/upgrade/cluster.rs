@@ -1,4 +1,4 @@
-//! What an upgrade needs to know of the cluster's servers and nodes.
+//! The server and node state that upgrade decisions depend on.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use k8s_openapi::api::{
 use super::Machine;
 use crate::join::{cluster_info, server::Servers};
 
-/// The servers and nodes, at one moment.
+/// A snapshot of the cluster's servers and nodes.
 #[derive(Clone, Debug, Default)]
 pub struct Cluster {
     /// The members of the store that have started at least once.
@@ -21,28 +21,28 @@ pub struct Cluster {
     pub nodes: BTreeMap<Machine, Node>,
 }
 
-/// One of its servers.
+/// The state of a server.
 #[derive(Clone, Copy, Debug)]
 pub struct Server {
-    /// Whether it counts for the quorum.
+    /// Whether the server is a Raft voter.
     pub votes: bool,
-    /// Whether it leads the store.
+    /// Whether the server is the Raft leader.
     pub leads: bool,
-    /// Whether it renews its Lease and takes connections.
+    /// Whether the server renews its Lease and accepts connections.
     pub is_live: bool,
 }
 
-/// One of its nodes.
+/// The state of a node.
 #[derive(Clone, Debug)]
 pub struct Node {
-    /// Its condition `Ready`.
+    /// Whether the `Ready` condition is true.
     pub is_ready: bool,
-    /// As Kubernetes spells it, such as `amd64`.
+    /// CPU architecture in Kubernetes notation, such as `amd64`.
     pub architecture: String,
 }
 
 impl Cluster {
-    /// Adds to the members of the store what their Leases, the ConfigMap `cluster-info` and the Nodes say.
+    /// Builds a snapshot from the store members, their Leases, the `cluster-info` ConfigMap and the Nodes.
     pub async fn observe(client: &Client, members: &Servers) -> Result<Self, client::Error> {
         let selector = format!("{}=true", api::identity::SERVER_LEASE);
         let leases = client.list_protected::<Lease>(&SERVERS, &selector).await?;
@@ -71,18 +71,20 @@ impl Cluster {
         self.servers.contains_key(machine) || self.nodes.contains_key(machine)
     }
 
-    /// Whether it is a server that is live or a node that is ready.
+    /// Whether `machine` is a live server or a ready node.
     pub(super) fn is_up(&self, machine: &Machine) -> bool {
         self.servers.get(machine).is_some_and(|server| server.is_live)
             || self.nodes.get(machine).is_some_and(|node| node.is_ready)
     }
 
-    /// How many servers count for the quorum.
+    /// Returns the number of voting servers.
     pub fn voters(&self) -> usize {
         self.servers.values().filter(|server| server.votes).count()
     }
 
-    /// Whether this server may restart. One or two voters can never spare one, so there it is enough that the other is live.
+    /// Returns whether the server `machine` can restart without loss of quorum. With one or two voters, a
+    /// restart always loses quorum, so the only requirement is that the other voter, if there is one, is
+    /// live.
     pub(super) fn can_spare(&self, machine: &Machine) -> bool {
         if !self.servers.get(machine).is_some_and(|server| server.votes && server.is_live) {
             return true;

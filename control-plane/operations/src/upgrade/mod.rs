@@ -1,4 +1,4 @@
-//! Upgrades of a whole cluster, which roll back by themselves.
+//! Cluster-wide upgrades with automatic rollback.
 //!
 //! ```text
 //!   kontiki upgrade FILE     puts the binary into DIRECTORY on its server, and writes the object          administrator, object
@@ -7,11 +7,12 @@
 //!   kontiki run              polls for its instruction, tries the binary, and returns to the old one      connection
 //! ```
 //!
-//! The object chooses among the signed binaries, so only roles with wildcards may write it. A machine neither reads nor writes it:
-//! a server tells it what concerns it, and records its report under the name in its certificate.
+//! The Upgrade object selects which signed binary runs, so only RBAC roles with wildcard permissions may
+//! write it. Machines never access the object directly: a server sends each machine its instruction, and
+//! records the machine's report under the name in the machine's certificate.
 //!
-//! Until an upgrade is finalized the supervisors are of the old version and the servers of the new one, or of both. So the object
-//! and the endpoint may gain optional fields, and nothing else about them may change.
+//! Until an upgrade is finalized, supervisors run the old version while servers run the new one or a mix. The
+//! object and the endpoint may therefore gain optional fields, but must not change otherwise.
 
 mod administrator;
 pub(crate) mod cluster;
@@ -33,24 +34,28 @@ pub use self::{
     object::{Goal, Instruction, Machine, Phase, Progress, Report, Spec, State, Target, Upgrade},
 };
 
-/// Holds the new binary under its SHA-256, and what this machine remembers of an upgrade. Only root writes here.
+/// Directory that holds the new binary and this machine's upgrade state. The binary's file name is its
+/// SHA-256. Writable only by root.
 pub const DIRECTORY: &str = "/var/lib/kontiki-upgrade";
 
-/// Whether no machine can go back to the previous version any more, so that what only this version understands may be stored: a
-/// new kind, field or API version, or a new format on a node's disk.
+/// Whether a rollback is no longer possible, so that data specific to this version may be stored: a new kind,
+/// field or API version, or a new on-disk format on a node.
 ///
-/// Ask before each such write, because the answer changes while the process runs. It needs no API and costs one `stat`. Crates
-/// below this one are handed the function. The store's level follows the same file.
+/// Call this before each such write, because the result changes at runtime. It needs no API access and costs
+/// one `stat` of the pending-upgrade marker file, which also gates the store's feature level. Lower-level
+/// crates receive this function as a callback.
 pub fn is_finalized() -> bool {
     pending_file().try_exists().is_ok_and(|exists| !exists)
 }
 
-/// The file that exists from before a machine first runs a new binary until the upgrade is finalized or rolled back.
+/// Returns the path of the marker file for a pending upgrade. The file is created before a machine first runs
+/// the new binary, and exists until the upgrade is finalized or rolled back.
 pub fn pending_file() -> PathBuf {
     Path::new(DIRECTORY).join("pending")
 }
 
-/// Where the binary with this sum is kept; `None` if the text is no SHA-256, and so might name any file.
+/// Returns the path of the binary with this checksum, or `None` if `sha256` is malformed, which prevents path
+/// traversal.
 pub fn binary_file(sha256: &str) -> Option<PathBuf> {
     let is_sum = sha256.len() == 64 && sha256.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'));
     is_sum.then(|| Path::new(DIRECTORY).join(sha256))

@@ -1,4 +1,5 @@
-//! The age of each local volume's last backup. Every server reports it, from its watch cache.
+//! The metric for the age of each local volume's last backup. Every server computes it from its own watch
+//! cache.
 
 use client::{clock, local_volumes::PROVISIONER, refs, typed::resource_of, volume_backups::State};
 use k8s_openapi::api::core::v1::PersistentVolume;

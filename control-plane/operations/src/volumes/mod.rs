@@ -8,11 +8,12 @@
 //!
 //! Each volume has its own restic repository and [password](crate::backup::Key::volume_password).
 //!
-//! 1. A volume switches to a new copy in one update of its PersistentVolume, after that copy is complete. An earlier failure leaves
-//!    the old copy in use.
-//! 2. A node reaches a repository only while it has a task for it, and cannot delete or overwrite a backup.
-//! 3. Only snapshots in the repository's catalog are restored. The catalog also names the valid copy, which corrects a cluster that
-//!    was restored to an older state.
+//! 1. A volume switches to a new copy in one update of its PersistentVolume, after that copy is complete. An
+//!    earlier failure leaves the old copy in use.
+//! 2. A node can access a repository only while it has a task for that repository, and cannot delete or
+//!    overwrite a backup.
+//! 3. Only snapshots in the repository's catalog are restored. The catalog also records which copy of the
+//!    volume is valid, so a cluster that was restored to an older state can be corrected.
 //!
 //! The repository of a deleted volume is never removed.
 
@@ -40,11 +41,11 @@ pub use summary::{Summary, list};
 
 use crate::backup;
 
-/// The time between backups of a volume whose claim and class set none.
+/// The backup interval used if neither the claim nor the StorageClass sets one.
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(15 * 60);
 
-/// Serves the repositories and the metric, and returns the plugin for the caller to run. Unless `is_scheduled`, only claims and classes
-/// that set an interval get scheduled backups.
+/// Serves the repositories and the backup age metric, and returns the plugin for the caller to run. If
+/// `is_scheduled` is false, only claims and classes that set an interval get scheduled backups.
 pub fn serve(
     api: &apiserver::Handle,
     options: &backup::Options,

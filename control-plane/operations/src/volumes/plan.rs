@@ -1,4 +1,4 @@
-//! The decisions of the controller, without I/O. Times are in seconds.
+//! The volume controller's decision logic, free of I/O. Times are in seconds.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -25,19 +25,20 @@ const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 const HOUR: i64 = 3600;
 pub(super) const DAY: i64 = 24 * HOUR;
 const DEFAULT_RETENTION: i64 = 7 * DAY;
-/// Shorter intervals count as this one, which bounds the work that one claim causes.
+/// Minimum backup interval, which bounds the work that one claim can cause.
 const INTERVAL_MIN: i64 = 60;
-/// The wait after a failure, for operations that a pod or a VolumeSnapshot is waiting for.
+/// Retry delay for operations that a pod or a VolumeSnapshot is waiting for.
 pub(super) const RETRY: i64 = 30;
-/// The wait after a failure, for scheduled backups.
+/// Retry delay for scheduled backups.
 const SCHEDULE_RETRY: i64 = 300;
-/// The limit for a step during which pods cannot start.
+/// Timeout for a step during which pods cannot start.
 const HELD_TIMEOUT: i64 = 600;
-/// The limit for other steps, which may copy a whole volume.
+/// Timeout for steps that do not block pods, which may copy a whole volume.
 const COPY_TIMEOUT: i64 = DAY;
 /// After a cluster restore, a node has this long to register before its volumes are restored elsewhere.
 pub(super) const REJOIN_GRACE: i64 = 60;
-/// For a smaller volume, a full pass is about as fast as a delta, and it also creates a backup.
+/// Minimum volume size for a delta transfer. Below it, a full pass is about as fast and also creates a
+/// backup.
 const DELTA_VOLUME_BYTES_MIN: u64 = 16 << 20;
 
 /// A volume and the objects that affect it.
@@ -74,7 +75,8 @@ impl View {
         self.nodes.iter().map(|node| &**node).find(|node| refs::name(*node) == name)
     }
 
-    /// The name of the node with the valid copy. A node can change its own labels, so they must not decide who reads a backup.
+    /// Returns the name of the node that holds the valid copy. Node labels must not determine access to
+    /// backups, because a node can change its own labels.
     pub(super) fn holder(&self) -> &str {
         affinity(&self.volume).unwrap_or_default()
     }
@@ -95,7 +97,7 @@ impl View {
         owner.is_some_and(|owner| owner.kind == "Pod")
     }
 
-    /// An invalid retention keeps all backups.
+    /// Returns the backup retention in seconds. If the setting is invalid, all backups are kept.
     pub(super) fn retention(&self) -> i64 {
         self.setting(RETENTION)
             .map_or(DEFAULT_RETENTION, |text| go_duration::parse(text).map_or(i64::MAX, seconds))
@@ -106,7 +108,8 @@ impl View {
         of_claim.or_else(|| annotation(&self.class.as_ref()?.metadata, key))
     }
 
-    /// A time in the future counts by its distance, so that a clock that was set back does not stop backups.
+    /// Returns the absolute difference between `time` and now, so that setting the clock back does not stop
+    /// backups.
     pub(super) fn age(&self, time: i64) -> i64 {
         self.now.saturating_sub(time).saturating_abs()
     }
@@ -159,7 +162,7 @@ pub(super) fn start(view: &View) -> Option<Operation> {
         None if view.is_backup_due() => (automatic(Verb::Backup), Trigger::Schedule),
         None => return None,
     };
-    // A restore is the way out of an operation that has switched and cannot finish.
+    // A restore may replace an operation that has switched copies but cannot finish.
     let may_replace = |running: &Operation| {
         running.step >= Step::Activate && view.state.failure.is_some() && request.verb == Verb::Restore
     };
@@ -167,7 +170,7 @@ pub(super) fn start(view: &View) -> Option<Operation> {
         return None;
     }
     Some(Operation {
-        // The time keeps a restored cluster from reusing an ID.
+        // Including the current time prevents a restored cluster from reusing an ID.
         id: view.state.last_id.max(view.epoch()).saturating_add(1).max(view.now.unsigned_abs() * 1000),
         request,
         trigger,
@@ -183,7 +186,7 @@ pub(super) fn start(view: &View) -> Option<Operation> {
 pub(super) fn check(view: &View, operation: &Operation) -> Result<(), Error> {
     if operation.step < Step::Activate {
         let is_canceled = view.request().is_some_and(|request| request.verb == Verb::Cancel);
-        // A node that is back has newer data than the backup.
+        // A source node that has recovered holds newer data than the backup.
         let is_back = view.node(&operation.from).is_some_and(is_ready) && !view.is_missing();
         if is_canceled || operation.trigger == Trigger::Recovery && is_back {
             return Err(Error::Canceled);
@@ -220,7 +223,8 @@ pub(super) fn is_delta(step: Step) -> bool {
     matches!(step, Step::SendDelta | Step::ApplyDelta)
 }
 
-/// A delta creates no backup, so one must exist: only a restore can replace a move whose target fails after the switch.
+/// Whether a move can use a delta transfer. A delta creates no backup, so an earlier backup is required: if
+/// the target node fails after the switch, a restore is the only way to recover.
 fn can_use_delta(view: &View, operation: &Operation) -> bool {
     let is_supported = |name: &str| {
         view.node(name).is_some_and(|node| annotation(&node.metadata, SUPPORTED) == Some(WITH_DELTAS))
@@ -259,7 +263,7 @@ pub(super) fn task(view: &View, operation: &Operation) -> Option<Spec> {
     Some(Spec { node_name: node.clone(), volume: view.name().to_owned(), epoch, action })
 }
 
-/// Chooses the node for the new copy. `pods` use the volume.
+/// Selects the node for the new copy. `pods` are the pods that use the volume.
 pub(super) fn target(view: &View, operation: &Operation, pods: &[Pod]) -> Result<String, Error> {
     let is_move = operation.request.verb == Verb::Move;
     if let Some(pod) = pods.iter().find(|pod| is_move && refs::controller_of(&pod.metadata).is_none()) {
@@ -274,7 +278,8 @@ pub(super) fn target(view: &View, operation: &Operation, pods: &[Pod]) -> Result
         None => {
             let others =
                 view.nodes.iter().map(|node| &**node).filter(|node| refs::name(*node) != operation.from);
-            // Volumes of one namespace and node may share a pod, so they get the same target.
+            // Volumes in the same namespace and on the same node may be used by the same pod, so they get the
+            // same target node.
             let seed = format!("{}/{}", claim_key(&view.volume).0, operation.from);
             let fitting = others.filter(|node| is_available(node) && fits(node, pods));
             fitting
@@ -285,7 +290,7 @@ pub(super) fn target(view: &View, operation: &Operation, pods: &[Pod]) -> Result
     Ok(refs::name(node).to_owned())
 }
 
-/// Checks taints and node affinity, but neither resources nor other pods.
+/// Whether `pods` can run on `node`, based on taints and node affinity. Resources and other pods are ignored.
 fn fits(node: &Node, pods: &[Pod]) -> bool {
     let labels = node.metadata.labels.clone().unwrap_or_default();
     let specs = || pods.iter().filter_map(|pod| pod.spec.as_ref());
@@ -304,9 +309,11 @@ fn fits(node: &Node, pods: &[Pod]) -> bool {
         })
 }
 
-/// Keeps pinned backups and the two newest. Within `retention`, it keeps all of the last hour, one per hour for a day, and then one per
-/// day. Ages count from the second newest backup, and exclude the latest gap that exceeds `retention`, so an outage or a clock
-/// jump does not expire the history (invariant D1).
+/// Removes expired backups from `backups`. Pinned backups and the two newest are always kept. Within
+/// `retention`, keeps every backup from the last hour, one per hour for a day, and then one per day.
+///
+/// Ages are measured from the second newest backup and exclude the latest gap longer than `retention`, so an
+/// outage or a clock jump does not expire the history (invariant D1).
 pub(super) fn expire(backups: &mut Vec<Backup>, pinned: &BTreeSet<String>, retention: i64) {
     let [.., previous, newest] = backups.as_slice() else { return };
     let (reference, mut periods) = (previous.time.min(newest.time), BTreeSet::new());
@@ -328,7 +335,7 @@ pub(super) fn is_local(volume: &PersistentVolume) -> bool {
     annotation(&volume.metadata, PROVISIONED_BY) == Some(PROVISIONER)
 }
 
-/// The namespace and name of a volume's claim, which are empty if it has none.
+/// Returns the namespace and name of a volume's claim, or empty strings if there is no claim.
 pub(super) fn claim_key(volume: &PersistentVolume) -> (&str, &str) {
     let claim = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
     claim.and_then(|claim| claim.namespace.as_deref().zip(claim.name.as_deref())).unwrap_or_default()

@@ -11,14 +11,15 @@ use tokio::io::AsyncReadExt as _;
 use super::{Error, storage::Storage};
 
 pub(super) const CATALOG: &str = "kontiki.json";
-/// restic renews its lock every five minutes, so an older one belongs to a dead process.
+/// Maximum age of a live lock. restic renews its lock every five minutes, so an older lock belongs to a dead
+/// process.
 const LOCK_SECONDS_MAX: i64 = 15 * 60;
-/// Backups of a volume wait while its repository is pruned.
+/// Timeout for pruning a repository. The volume's backups are blocked during a prune.
 const PRUNE_TIMEOUT: Duration = Duration::from_secs(3600);
 /// How much of restic's error output is reported.
 const MESSAGE_BYTES_MAX: u64 = 900;
 
-/// The repositories in the backup location, by the names of their volumes.
+/// The restic repositories in the backup location, keyed by volume name.
 #[async_trait]
 pub trait Repositories: Send + Sync {
     /// Reads a catalog. `None` means that the repository does not exist.
@@ -67,7 +68,8 @@ impl Repositories for Storage {
     }
 
     async fn unlock(&self, volume: &str) -> Result<(), Error> {
-        // The clock of the location may differ from that of this server.
+        // Use the catalog's modification time, because the backup location's clock may differ from this
+        // server's.
         let Some((_, now)) = self.stat(&format!("{volume}/{CATALOG}")).await? else { return Ok(()) };
         for lock in self.list(&format!("{volume}/locks")).await? {
             if now - lock.modified_s > LOCK_SECONDS_MAX {

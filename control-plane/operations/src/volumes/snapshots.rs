@@ -1,9 +1,11 @@
 //! VolumeSnapshots of local claims.
 //!
-//! The external snapshot controller cannot create a VolumeSnapshotContent for a volume without a CSI driver. This module creates one
-//! under the name which that controller looks for, and derives the same status from it, so the two can run together.
+//! The external snapshot controller cannot create a VolumeSnapshotContent for a volume without a CSI driver.
+//! This module creates the object under the name that the external controller expects and derives the same
+//! status, so both controllers can run together.
 //!
-//! Tenants cannot write contents. Only a content therefore decides which backup a VolumeSnapshot stands for.
+//! Tenants cannot write VolumeSnapshotContents, so only these objects are trusted to map a VolumeSnapshot to
+//! a backup.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -70,7 +72,7 @@ resource!(Content, "VolumeSnapshotContent", "volumesnapshotcontents", ClusterRes
 resource!(Class, "VolumeSnapshotClass", "volumesnapshotclasses", ClusterResourceScope);
 
 impl Content {
-    /// The volume, if it is a local one.
+    /// Returns the name of the source volume, if it is a local volume.
     pub(super) fn volume(&self) -> Option<&str> {
         let spec = &self.fields["spec"];
         spec["source"]["volumeHandle"].as_str().filter(|_| spec["driver"] == PROVISIONER)
@@ -94,7 +96,8 @@ impl Content {
     }
 }
 
-/// Binds the VolumeSnapshot with a given key to its content, and removes the contents of deleted ones.
+/// The reconciler that binds each VolumeSnapshot to its VolumeSnapshotContent, and removes the content after
+/// the snapshot is deleted.
 pub(super) struct Binder(pub(super) Arc<Shared>);
 
 #[async_trait]
@@ -173,7 +176,8 @@ impl Binder {
     }
 }
 
-/// An error that the external controller wrote is no reason to write again.
+/// Copies the content's status to the snapshot. An error set by the external controller does not trigger
+/// another write.
 async fn copy_status(client: &Client, snapshot: &Snapshot, content: &Content) -> Result<(), Error> {
     let (current, source) = (&snapshot.fields["status"], &content.fields["status"]);
     let is_ready = content.backup().is_some();
@@ -195,7 +199,7 @@ async fn copy_status(client: &Client, snapshot: &Snapshot, content: &Content) ->
     patch_status(client, snapshot, status).await
 }
 
-/// Records the backup of the VolumeSnapshot with this UID, or why there is none yet.
+/// Records the backup for the VolumeSnapshot with this UID, or the reason why no backup exists yet.
 pub(super) async fn report(client: &Client, uid: &str, result: Result<&Backup, &str>) -> Result<(), Error> {
     let Some(content) = find_content(client, uid).await?.filter(|content| content.pending().is_some()) else {
         return Ok(());

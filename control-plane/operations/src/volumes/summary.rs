@@ -21,7 +21,7 @@ pub struct Summary {
     pub name: String,
     /// The bound claim, as `namespace/name`.
     pub claim: Option<String>,
-    /// The node with the valid copy.
+    /// The node that holds the valid copy of the volume's data.
     pub node: String,
     /// The age of the last backup, if there is one.
     pub backup_age_seconds: Option<u64>,
@@ -32,7 +32,7 @@ pub struct Summary {
 }
 
 impl Summary {
-    /// The claim, or the volume's name if it has none.
+    /// Returns the claim name, or the volume name if there is no claim.
     pub fn label(&self) -> &str {
         self.claim.as_deref().unwrap_or(&self.name)
     }
@@ -49,7 +49,8 @@ impl Summary {
     }
 }
 
-/// Lists the local volumes, except ephemeral ones. Volumes without a backup come first, and then those with the oldest.
+/// Lists non-ephemeral local volumes. Volumes without a backup come first, followed by the rest in order of
+/// decreasing backup age.
 #[boxed]
 pub async fn list(client: &Client) -> Result<Vec<Summary>, client::Error> {
     let volumes = client.list::<PersistentVolume>("", "").await?;

@@ -14,10 +14,12 @@ use serde_json::json;
 
 use super::plan::DAY;
 
-/// How long a cleanup waits for its node. A node that returns later keeps its copy, but still cannot mount it.
+/// How long a cleanup task waits for its node. A node that returns later keeps its stale copy of the volume,
+/// but cannot mount it.
 const CLEANUP_SECONDS_MAX: i64 = 90 * DAY;
 
-/// Creates a task unless it exists. The first call in a cluster installs the CRD instead, and fails.
+/// Creates a task unless it exists. If the VolumeTask CRD is missing, installs the CRD and returns an error,
+/// so the caller must retry.
 pub(super) async fn create(client: &Client, name: String, spec: Spec) -> Result<(), Error> {
     match client.create(&VolumeTask::new(name, spec)).await {
         Err(error) if error.is_already_exists() => Ok(()),
@@ -29,7 +31,7 @@ pub(super) async fn create(client: &Client, name: String, spec: Spec) -> Result<
     }
 }
 
-/// Orders a node to clean up. No operation waits for the result.
+/// Creates a cleanup task for a node. No operation waits for the result.
 pub(super) async fn clean_up(
     client: &Client,
     volume: &str,

@@ -31,8 +31,8 @@ macro_rules! built_in {
     };
 }
 
-// Names and order are those of k8s.io/kubernetes pkg/kubeapiserver/options/plugins.go (v1.36). ResourceQuota is no plugin here,
-// because it is charged in the transaction of the write.
+// Names and order follow k8s.io/kubernetes pkg/kubeapiserver/options/plugins.go (v1.36). ResourceQuota is not
+// a plugin here, because quota is charged in the write's transaction.
 built_in! {
     NamespaceLifecycle,
     LimitRanger,
@@ -54,7 +54,7 @@ built_in! {
     DenyServiceExternalIPs,
     PodTopologyLabels,
     PodResizeValidator,
-    // Upstream does not have the next two.
+    // The next two plugins do not exist upstream.
     ResourceClaimAuthorization,
     ReservedAddresses,
     MutatingAdmissionPolicy,
@@ -157,7 +157,7 @@ impl AdmissionPlugin for BuiltIn {
             Self::StorageObjectInUseProtection => storage_protection::apply(request, object),
             Self::RuntimeClass => runtime_class::apply(request, object).await?,
             Self::PodTopologyLabels => topology_labels::apply(request, object).await?,
-            // These futures are large, and every plugin's call would be allocated at their size.
+            // Box these large futures, or they would inflate the allocation for every other plugin's call.
             Self::MutatingAdmissionPolicy => Box::pin(policies::mutate(request, object)).await?,
             Self::MutatingAdmissionWebhook => Box::pin(webhooks::mutate(request, object)).await?,
             _ => {}

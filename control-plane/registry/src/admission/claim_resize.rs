@@ -1,4 +1,4 @@
-//! PersistentVolumeClaimResize: a claim grows only where its class knows how.
+//! PersistentVolumeClaimResize: a claim can be expanded only if its StorageClass allows expansion.
 
 use api::{Status, meta};
 use serde_json::Value;
@@ -6,7 +6,7 @@ use serde_json::Value;
 use super::{Operation, Request};
 use crate::strategy::rules::{quantity, text};
 
-/// Refuses a claim that asks for more than it can get.
+/// Rejects the expansion of a claim that is unbound or whose class does not allow it.
 pub(super) async fn check(request: &Request<'_>, new: &Value) -> Result<(), Status> {
     let Some(old) =
         request.old_object().filter(|_| request.is("", "persistentvolumeclaims", Operation::Update))
@@ -34,7 +34,7 @@ pub(super) async fn check(request: &Request<'_>, new: &Value) -> Result<(), Stat
     ))
 }
 
-/// The name of a claim's class; the old annotation goes first.
+/// Returns the claim's StorageClass name. The legacy annotation takes precedence.
 fn class_of(claim: &Value) -> &str {
     meta::annotation(claim, "volume.beta.kubernetes.io/storage-class")
         .unwrap_or_else(|| text(claim, "/spec/storageClassName"))

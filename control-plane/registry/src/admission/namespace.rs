@@ -1,11 +1,11 @@
-//! NamespaceLifecycle: nothing is created in a namespace that is missing or going.
+//! NamespaceLifecycle: prevents creating objects in a missing or terminating namespace.
 
 use api::Status;
 
 use super::{Operation, Request};
 use crate::strategy::namespace::is_immortal;
 
-/// Refuses a create in a namespace that does not exist or is terminating.
+/// Rejects a create request if the namespace does not exist or is terminating.
 pub(super) async fn exists(request: &Request<'_>) -> Result<(), Status> {
     if request.operation() != Operation::Create
         || request.namespace().is_empty()
@@ -23,7 +23,7 @@ pub(super) async fn exists(request: &Request<'_>) -> Result<(), Status> {
     Ok(())
 }
 
-/// Refuses to delete the namespaces that a cluster cannot be without.
+/// Rejects the deletion of required system namespaces.
 pub(super) fn deletable(request: &Request<'_>) -> Result<(), Status> {
     if request.is_for("", "namespaces") && is_immortal(request.name()) {
         return Err(request.forbid("this namespace may not be deleted"));

@@ -1,7 +1,8 @@
-//! The part of NodeRestriction that limits the pod IPs that a node may report. NetworkPolicies and Services trust them.
+//! The part of NodeRestriction that limits the pod IPs a node may report. NetworkPolicies and Services trust
+//! these IPs.
 //!
-//! CNI plugins with their own IPAM ignore pod CIDRs, so only the CIDRs of nodes labeled [`BUILT_IN_NETWORK`] are enforced. A node
-//! that removes its label still cannot claim an address in the CIDR of a labeled node.
+//! CNI plugins with their own IPAM ignore pod CIDRs, so only the CIDRs of nodes labeled [`BUILT_IN_NETWORK`]
+//! are enforced. A node that removes its label still cannot claim an address in the CIDR of a labeled node.
 
 use std::net::IpAddr;
 
@@ -17,7 +18,8 @@ use serde_json::Value;
 use super::Request;
 use crate::strategy::rules::{items, text};
 
-/// Checks the addresses that a node adds to a pod's status. Existing ones stay valid when the node's network changes.
+/// Checks the addresses that a node adds to a pod's status. Existing ones stay valid when the node's network
+/// changes.
 pub(super) async fn check(request: &Request<'_>, pod: &Value) -> Result<(), Status> {
     let Some(node) = identity::node_of(&request.user().user, &request.user().groups) else { return Ok(()) };
     if !request.is_for("", "pods") || request.subresource() != "status" {
@@ -58,7 +60,7 @@ fn is_built_in(labels: &[(String, String)]) -> bool {
 }
 
 fn is_in_pod_cidr(node: &[u8], ip: IpAddr) -> bool {
-    /// Skips the status, which is most of a Node.
+    /// A Node without its status, which is the bulk of the object.
     #[derive(Deserialize)]
     struct Node {
         spec: Value,

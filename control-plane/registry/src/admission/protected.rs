@@ -1,6 +1,7 @@
-//! Enforces the table of [`api::protected`] (invariant C8).
+//! Enforces the rules in [`api::protected`] (invariant C8).
 //!
-//! This is not a plugin, so no option disables or replaces it. It sees the object as it will be stored, with its generated name.
+//! This check is not a plugin, so it cannot be disabled or replaced. It runs on the object as it will be
+//! stored, including any generated name.
 
 use api::{
     Status,
@@ -10,7 +11,7 @@ use serde_json::Value;
 
 use super::Request;
 
-/// Refuses a write by a user who is not among the object's writers. `new` is `None` for a deletion.
+/// Rejects a write by a user who is not an allowed writer of the object. `new` is `None` for a deletion.
 pub(super) fn check(request: &Request<'_>, new: Option<&Value>) -> Result<(), Status> {
     let written = (request.resource().group.as_str(), request.resource().plural.as_str());
     let Some(row) = protected::forbidding_row(request, written, request.old_object(), new) else {

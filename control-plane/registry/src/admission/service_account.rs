@@ -1,4 +1,4 @@
-//! ServiceAccount: every pod runs as an account and is given its token.
+//! ServiceAccount: assigns a service account to each pod and mounts its token.
 
 use api::{Status, pointer::Pointer as _};
 use serde_json::{Value, json};
@@ -10,14 +10,15 @@ use crate::{
     tree::{items_mut, object_at, set, set_default},
 };
 
-/// Where containers find their token.
+/// The token mount path in containers.
 const MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const VOLUME_PREFIX: &str = "kube-api-access-";
-/// Longer than an hour, so that a token that was read once per hour is never too old; upstream's value.
+/// The token lifetime in seconds, as upstream. It exceeds an hour so that a token read hourly does not
+/// expire.
 const TOKEN_EXPIRATION_S: i64 = 3607;
 const ROOT_CA: &str = "kube-root-ca.crt";
 
-/// Sets the account and mounts its token.
+/// Sets the pod's service account and mounts the service account token.
 pub(super) async fn apply(request: &Request<'_>, pod: &mut Value) -> Result<(), Status> {
     if references::is_mirror(pod) {
         return check_mirror(request, pod);
@@ -40,7 +41,8 @@ pub(super) async fn apply(request: &Request<'_>, pod: &mut Value) -> Result<(), 
     Ok(())
 }
 
-/// A mirror pod stays as the node wrote it. It names neither an account nor a Secret, whoever creates it: the node would get both.
+/// Rejects a mirror pod that references a service account or Secret, regardless of who creates the pod,
+/// because its node would gain access to the referenced object. Mirror pods are not mutated.
 fn check_mirror(request: &Request<'_>, pod: &Value) -> Result<(), Status> {
     let named = references::of(pod);
     let names = |resource: &str| named.iter().any(|reference| reference.resource == resource);
@@ -64,7 +66,7 @@ async fn account(request: &Request<'_>, name: &str) -> Result<Value, Status> {
             "error looking up service account {namespace}/{name}: serviceaccount {name:?} not found"
         ))
     };
-    // The controller that makes the account of a new namespace may be a moment behind.
+    // Retry, because the controller may not have created a new namespace's service account yet.
     for attempt in 0..limits::ACCOUNT_LOOKUPS_MAX {
         if let Some(found) = request.find("", "serviceaccounts", request.namespace(), name).await? {
             return found.tree();

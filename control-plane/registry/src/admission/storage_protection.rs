@@ -1,11 +1,11 @@
-//! StorageObjectInUseProtection: a claim or a volume that is deleted stays until nobody uses it any more.
+//! StorageObjectInUseProtection: delays the deletion of a claim or volume until it is no longer in use.
 
 use serde_json::{Value, json};
 
 use super::{Operation, Request};
 use crate::{strategy::rules::items, tree::set_default};
 
-/// The finalizer of each resource. A controller removes it.
+/// The protection finalizers, as (group, resource, finalizer). Controllers remove them.
 const FINALIZERS: [(&str, &str, &str); 3] = [
     ("", "persistentvolumeclaims", "kubernetes.io/pvc-protection"),
     ("", "persistentvolumes", "kubernetes.io/pv-protection"),

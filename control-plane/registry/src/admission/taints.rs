@@ -1,4 +1,4 @@
-//! TaintNodesByCondition: a new node takes no pods until it was seen to be ready.
+//! TaintNodesByCondition: taints new nodes so that no pods are scheduled until they are ready.
 
 use serde_json::{Value, json};
 

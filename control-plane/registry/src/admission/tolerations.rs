@@ -1,4 +1,4 @@
-//! DefaultTolerationSeconds: a pod stays five minutes on a node that is not ready, unless it says otherwise.
+//! DefaultTolerationSeconds: by default, a pod tolerates a not-ready or unreachable node for five minutes.
 
 use api::pointer::Pointer as _;
 use serde_json::{Value, json};
@@ -11,7 +11,8 @@ use crate::{
 
 const KEYS: [&str; 2] = ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"];
 
-/// Adds what is missing, also to an update: who replaces a pod by what was written once does not mean to remove it.
+/// Adds the missing default tolerations. Also runs on update, so that replacing a pod with its original
+/// manifest does not remove them.
 pub(super) fn apply(request: &Request<'_>, pod: &mut Value) {
     if !request.is("", "pods", Operation::Create) && !request.is("", "pods", Operation::Update) {
         return;

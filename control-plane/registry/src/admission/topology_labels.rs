@@ -1,4 +1,5 @@
-//! PodTopologyLabels: a pod carries the zone and the region of its node, so that its containers can be told.
+//! PodTopologyLabels: copies the node's zone and region labels to the pod, so that they can be exposed to its
+//! containers.
 
 use api::Status;
 use serde_json::Value;
@@ -8,7 +9,7 @@ use crate::{strategy::rules::text, tree::set};
 
 const LABELS: [&str; 2] = ["topology.kubernetes.io/region", "topology.kubernetes.io/zone"];
 
-/// Copies the labels to a pod that has its node, or to the binding that gives it one.
+/// Copies the labels to a new pod that has `nodeName` set, or to a Binding.
 pub(super) async fn apply(request: &Request<'_>, object: &mut Value) -> Result<(), Status> {
     let is_binding = request.is_for("", "pods") && request.subresource() == "binding";
     let node = match is_binding {

@@ -1,4 +1,4 @@
-//! The roles with which machines join the cluster, and nodes renew their certificates.
+//! RBAC roles for joining the cluster and for renewing node certificates.
 
 use serde_json::{Value, json};
 
@@ -7,13 +7,13 @@ use crate::Apis;
 
 /// Group of the bootstrap tokens that nodes join with.
 const NODE_TOKENS: (&str, &str) = ("Group", api::identity::NODE_TOKENS);
-/// Group of those that servers join with.
+/// Group of the bootstrap tokens that servers join with.
 const SERVER_TOKENS: (&str, &str) = ("Group", api::identity::SERVER_TOKENS);
 const RBAC: &str = "rbac.authorization.k8s.io";
-/// Upstream's roles for what is approved without asking people begin with this.
+/// The name prefix of upstream's CSR auto-approval roles.
 const APPROVED: &str = "system:certificates.k8s.io:certificatesigningrequests";
 
-/// Every such role and binding.
+/// Returns all join and certificate renewal roles and bindings.
 pub(super) fn all(apis: Apis) -> Vec<Value> {
     let nodes = [("Group", "system:nodes")];
     let create = |group: &str, resource: &str| json!([{"apiGroups": [group], "resources": [resource], "verbs": ["create"]}]);
@@ -43,7 +43,8 @@ pub(super) fn all(apis: Apis) -> Vec<Value> {
     all
 }
 
-/// Upstream shows `cluster-info` to everybody. Here it takes a token, for anonymous requests get health only.
+/// Lets bootstrap tokens read `cluster-info`. Upstream makes it public, but here anonymous requests can reach
+/// only health endpoints.
 fn cluster_info_readers() -> [Value; 2] {
     const NAME: &str = "kontiki:cluster-info";
     let mut metadata = metadata(NAME);

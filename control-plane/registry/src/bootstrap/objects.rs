@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::{Apis, Options, strategy::service_cidr};
 
-/// In the order in which they can be created.
+/// Returns the bootstrap objects in creation order.
 pub(super) fn all(options: &Options) -> Vec<Value> {
     let namespace = |name: &str| json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
     let mut objects = Vec::from(["default", "kube-system", "kube-public"].map(namespace));
@@ -28,8 +28,8 @@ pub(super) fn all(options: &Options) -> Vec<Value> {
     objects
 }
 
-/// The class of claims that name none: directories of the node on which their pod runs.
-/// `local-path` is the same class under the name that k3s uses.
+/// Returns the default StorageClass, backed by directories on the pod's node, and its k3s-compatible alias
+/// `local-path`.
 pub(super) fn storage_classes() -> Vec<Value> {
     let local = json!({"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": "local",
             "annotations": {"storageclass.kubernetes.io/is-default-class": "true"}},
@@ -40,7 +40,7 @@ pub(super) fn storage_classes() -> Vec<Value> {
     vec![local, alias]
 }
 
-/// The class of Ingresses that name none: the nodes serve them.
+/// Returns the default IngressClass, which is served by the nodes.
 pub(super) fn ingress_class() -> Value {
     json!({"apiVersion": "networking.k8s.io/v1", "kind": "IngressClass", "metadata": {"name": "kontiki",
             "annotations": {"ingressclass.kubernetes.io/is-default-class": "true"}},

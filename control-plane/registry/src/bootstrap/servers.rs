@@ -1,5 +1,5 @@
-//! The Services of the cluster itself: `default/kubernetes` with the addresses behind it, and `kube-system/kube-dns`.
-//! A control plane without Services has neither.
+//! The built-in Services `default/kubernetes`, with its endpoints, and `kube-system/kube-dns`. Neither exists
+//! if Services are not served.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -14,8 +14,8 @@ const NAME: &str = "kubernetes";
 const NAMESPACE: &str = "default";
 const DEFAULT_PORT: u16 = api::listeners::API_SERVER.port;
 
-/// Makes `endpoints` the addresses behind the service `default/kubernetes`: those of the live servers. All of
-/// one address family; the port of the first is the port of all.
+/// Publishes the addresses of the live servers as the endpoints of `default/kubernetes`. They must share one
+/// IP family. The first endpoint's port is used for all.
 #[boxed]
 pub async fn publish_servers(registry: &Registry, endpoints: &[SocketAddr]) -> Result<(), Status> {
     if registry.options().apis == Apis::Generic {
@@ -30,8 +30,8 @@ pub async fn publish_servers(registry: &Registry, endpoints: &[SocketAddr]) -> R
     put(registry, old_style(&addresses, port)).await
 }
 
-/// Creates the Service `kube-system/kube-dns`, by which software finds the `address` of cluster DNS. Every node answers there itself, so the Service
-/// has no endpoints, and a label tells service proxies to leave it alone.
+/// Creates the Service `kube-system/kube-dns`, which advertises the cluster DNS `address`. Every node serves
+/// that address locally, so the Service has no endpoints and is labeled for service proxies to ignore.
 #[boxed]
 pub async fn publish_dns(registry: &Registry, address: IpAddr) -> Result<(), Status> {
     if registry.options().apis == Apis::Generic {
@@ -44,7 +44,9 @@ pub async fn publish_dns(registry: &Registry, address: IpAddr) -> Result<(), Sta
         "metadata": {"name": "kube-dns", "namespace": "kube-system", "labels": labels},
         "spec": {"type": "ClusterIP", "clusterIP": address.to_string(), "ports": [port("dns", "UDP"), port("dns-tcp", "TCP")]}});
     let target = target_of(registry, &service)?;
-    // A second creation is refused for its address and not for its name, so this looks before, and again afterwards for another server's.
+    // Creating the Service a second time fails because its cluster IP is taken, not with `AlreadyExists`.
+    // Check whether it exists first, and check again after a failure in case another server created it
+    // concurrently.
     match registry.get(&target, "").await {
         Err(status) if status.is(Reason::NotFound) => {}
         found => return found.map(drop),
@@ -57,7 +59,7 @@ pub async fn publish_dns(registry: &Registry, address: IpAddr) -> Result<(), Sta
 }
 
 fn service(registry: &Registry, port: u16) -> Value {
-    // The hosts of an IPv6 range begin with the address of the network, which no service may have.
+    // For IPv6, `hosts()` starts with the network address, which a Service cannot use.
     let ranges = &registry.options().service_cidrs;
     let first = ranges.first().and_then(|cidr| cidr.hosts().find(|host| *host != cidr.network()));
     let mut service = json!({"apiVersion": "v1", "kind": "Service",

@@ -1,7 +1,7 @@
-//! Between the served and the stored version of the few built-in kinds where they differ.
+//! Conversion for the few built-in kinds whose served and storage versions differ.
 //!
-//! The verbs work on built-in objects in their stored version, and on custom resources in the version that was asked for, whose schema
-//! and rules hold for the request; those are converted where they are read from the store and written to it.
+//! The verbs process built-in objects in their storage version. Custom resources are processed in the
+//! requested version, whose schema and rules apply, and are converted when read from or written to the store.
 
 use serde_json::{Value, json};
 
@@ -11,7 +11,7 @@ use crate::{
     tree::{set, take},
 };
 
-/// Makes a stored object what `row` serves.
+/// Converts an object from the storage version to the version that `row` serves.
 pub(crate) fn to_served(row: &Resource, object: &mut Value) {
     if !matches!(row.conversion, Conversion::Builtin) || !row.is_converted() {
         return;
@@ -24,7 +24,7 @@ pub(crate) fn to_served(row: &Resource, object: &mut Value) {
     set(object, &["apiVersion"], row.api_version());
 }
 
-/// Makes an object that `row` serves what is stored.
+/// Converts an object from the version that `row` serves to the storage version.
 pub(crate) fn to_stored(row: &Resource, object: &mut Value) {
     let is_ours = matches!(row.conversion, Conversion::Builtin) && row.is_converted();
     let Some(location) = row.location.as_ref().filter(|_| is_ours) else { return };
@@ -36,12 +36,12 @@ pub(crate) fn to_stored(row: &Resource, object: &mut Value) {
     set(object, &["apiVersion"], location.kind.api_version());
 }
 
-/// What a selectable field that `row` serves is called in the stored version, when it has another name there.
+/// Returns the storage version's name for a selectable field of `row`, if it differs.
 pub(crate) fn stored_field(row: &Resource, field: &str) -> Option<String> {
     if row.group == "events.k8s.io" { event::core_field(field) } else { None }
 }
 
-/// What `v1` cannot say travels in annotations, as upstream has it.
+/// Fields that `v1` cannot represent round-trip through annotations, as upstream.
 const METRICS: &str = "autoscaling.alpha.kubernetes.io/metrics";
 const BEHAVIOR: &str = "autoscaling.alpha.kubernetes.io/behavior";
 

@@ -14,7 +14,8 @@ use serde_json::Value;
 use super::conversion_review::accept;
 use crate::{strategy::rules::text, tree::set};
 
-/// Converts an object in place from the first version to the second, such as `v1` and `v2`.
+/// Converts an object in place. The string arguments are the source and target versions, such as `v1` and
+/// `v2`.
 pub type ConversionFn =
     dyn Fn(&mut Value, &str, &str) -> Result<(), Box<dyn Error + Send + Sync>> + Send + Sync;
 
@@ -23,12 +24,13 @@ pub type ConversionFn =
 pub struct Converter {
     /// Version names, such as `v1`.
     pub versions: BTreeSet<String>,
-    /// `None` if these versions differ only in their name.
+    /// The conversion function, or `None` if the versions differ only in name.
     pub function: Option<Arc<ConversionFn>>,
 }
 
 impl Converter {
-    /// Marks a CustomResourceDefinition that is converted in process. Each server serves only the versions that it can convert.
+    /// Marks a CustomResourceDefinition that is converted in process. Each server serves only the versions
+    /// that it can convert.
     pub const ANNOTATION: &str = "kontiki.io/conversion-function";
 
     /// Whether a definition is converted in process. A conversion webhook takes precedence.
@@ -37,7 +39,8 @@ impl Converter {
             && definition["spec"]["conversion"]["strategy"] != "Webhook"
     }
 
-    /// Converts an object to an API version such as `example.com/v2`. The result is checked like a webhook's response.
+    /// Converts an object to an API version such as `example.com/v2`. The result is checked like a webhook's
+    /// response.
     pub(crate) fn convert(&self, original: &Value, wanted: &str) -> Result<Value, Status> {
         let [from, to] = [text(original, "/apiVersion"), wanted]
             .map(|api_version| api_version.rsplit('/').next().unwrap_or_default());

@@ -1,8 +1,8 @@
-//! The built-in resources of Kubernetes v1.37 in the versions that are on by default, one row each.
+//! The table of built-in Kubernetes v1.37 resources, in the API versions that are enabled by default.
 
 use api::KubernetesVersion;
 
-/// What discovery and the router know of a resource.
+/// The discovery and routing information of a built-in resource.
 pub(super) struct Row {
     pub(super) group: &'static str,
     pub(super) version: &'static str,
@@ -13,13 +13,14 @@ pub(super) struct Row {
     pub(super) categories: &'static [&'static str],
     pub(super) verbs: &'static [&'static str],
     pub(super) subresources: &'static [Sub],
-    /// Group and version of the stored form, where another than its own.
+    /// The storage group and version, if different from the served ones.
     pub(super) stored: Option<(&'static str, &'static str)>,
-    /// It is not served while an earlier version is emulated.
+    /// The first Kubernetes version that serves the resource. It is hidden while an earlier version is
+    /// emulated.
     pub(super) since: KubernetesVersion,
 }
 
-/// A subresource; an empty kind is the kind of the resource itself.
+/// A subresource. If `kind` is empty, the parent resource's kind applies.
 pub(super) struct Sub {
     pub(super) name: &'static str,
     pub(super) api_version: &'static str,
@@ -28,7 +29,8 @@ pub(super) struct Sub {
 }
 
 impl Row {
-    /// Reviews are only created, and the status of components and metrics are only read: none of them is stored.
+    /// Whether objects are persisted. Create-only reviews and read-only component statuses and metrics are
+    /// not.
     pub(super) const fn is_stored(&self) -> bool {
         self.verbs.len() > 2
     }
@@ -128,7 +130,7 @@ const FLOW: &str = "flowcontrol.apiserver.k8s.io";
 const DRA: &str = "resource.k8s.io";
 const AUTHZ: &str = "authorization.k8s.io";
 
-/// Groups in the order in which discovery prefers them.
+/// The built-in resources, in discovery priority order.
 pub(super) static ROWS: &[Row] = &[
     space("", "v1", "Binding", "bindings").verbs(CREATE),
     cluster("", "v1", "ComponentStatus", "componentstatuses").short(&["cs"]).verbs(READ),
@@ -250,7 +252,7 @@ pub(super) static ROWS: &[Row] = &[
     cluster("storagemigration.k8s.io", "v1", "StorageVersionMigration", "storageversionmigrations")
         .subs(STATUS)
         .since(V1_37),
-    // Measured when somebody asks. An extension server may take this group over.
+    // Metrics are collected on request. An extension API server may take over this group.
     cluster("metrics.k8s.io", "v1", "NodeMetrics", "nodes").verbs(READ).since(V1_37),
     space("metrics.k8s.io", "v1", "PodMetrics", "pods").verbs(READ).since(V1_37),
     cluster("metrics.k8s.io", "v1beta1", "NodeMetrics", "nodes").verbs(READ),

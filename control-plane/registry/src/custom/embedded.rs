@@ -1,4 +1,5 @@
-//! Objects of the API inside a custom resource (`x-kubernetes-embedded-resource`), whose kind and metadata follow the usual rules.
+//! Validates the kind and metadata of API objects embedded in a custom resource
+//! (`x-kubernetes-embedded-resource`).
 
 use api::status::Cause;
 use serde_json::Value;
@@ -13,7 +14,7 @@ use crate::strategy::{
 pub(super) struct Embedded {
     is_here: bool,
     properties: Vec<(String, Embedded)>,
-    /// What holds for all items of a list, or all values of a map.
+    /// The embedded objects within list items or map values.
     elements: Option<Box<Embedded>>,
 }
 
@@ -30,7 +31,8 @@ impl Embedded {
         (found.is_here || !found.properties.is_empty() || found.elements.is_some()).then_some(found)
     }
 
-    /// Checks the embedded objects in a value. `path` is empty at the root, which is checked like every object.
+    /// Validates the embedded objects in a value. Skips the root (empty `path`), which goes through regular
+    /// object validation.
     pub(super) fn validate(&self, path: &str, value: &Value, causes: &mut Vec<Cause>) {
         if self.is_here && !path.is_empty() {
             check(path, value, causes);
@@ -49,7 +51,7 @@ impl Embedded {
 }
 
 fn check(path: &str, object: &Value, causes: &mut Vec<Cause>) {
-    // The validator of the schema reports a kind that is missing.
+    // The schema validator reports a missing kind.
     if !text(object, "/kind").is_empty() {
         rules::kind_name(&format!("{path}.kind"), &object["kind"], causes);
     }

@@ -1,4 +1,5 @@
-//! Custom resources: a CustomResourceDefinition becomes rows of the catalog, which the same verbs serve as built-in ones.
+//! Custom resources. Each CustomResourceDefinition adds resources to the catalog, which are served by the
+//! same verbs as built-in ones.
 //!
 //! ```text
 //!  watch of definitions --> names: which are free? --> rows --> catalog --> verbs, discovery, OpenAPI, tables
@@ -6,8 +7,8 @@
 //!            '------ status <-------'        deletion: cleanup deletes every object first
 //! ```
 //!
-//! Every API server follows the definitions by itself, without a controller: a cluster of API servers alone serves custom resources, as tests of
-//! operators expect. What they write to the status of a definition is the same, and whoever comes second changes nothing.
+//! Every API server watches CRDs itself, so custom resources work without any controller, as operator tests
+//! expect. All servers compute the same CRD status, so duplicate writes are no-ops.
 
 mod cleanup;
 mod embedded;
@@ -20,7 +21,7 @@ use std::sync::Arc;
 
 pub(crate) use follow::{current, follow, settled};
 
-/// The rows that a stored definition says it is served by.
+/// Returns the resources that a stored CRD defines, or none if it is not established.
 pub(crate) fn established_rows(
     definition: &serde_json::Value,
     revision: i64,

@@ -7,16 +7,16 @@ use store_client::KeyRange;
 
 use crate::catalog;
 
-/// Where the objects are.
+/// The key prefix of all objects.
 pub(super) const OBJECTS: &str = "/registry/";
 
-/// The keys of a resource in a namespace, or in all namespaces if it is empty.
+/// Returns the key range of a resource in `namespace`, or in all namespaces if `namespace` is empty.
 pub(super) fn keys_in(resource: &GroupResource, namespace: &str) -> KeyRange {
     let prefix = catalog::prefix(&resource.group, &resource.resource);
     KeyRange::prefix(if namespace.is_empty() { prefix } else { format!("{prefix}{namespace}/") })
 }
 
-/// The first name behind all that begin with a prefix, which ends with a slash.
+/// Returns the exclusive range end for a prefix that ends with a slash.
 pub(super) fn end_of(prefix: &str) -> String {
     format!("{}0", prefix.strip_suffix('/').unwrap_or(prefix))
 }
@@ -25,12 +25,12 @@ pub(super) fn interval(start: String, end: String) -> KeyRange {
     KeyRange::Interval { start: start.into(), end: end.into() }
 }
 
-/// The name of the object under a key, if it is one.
+/// Strips `/registry/` from a key. Returns `None` if it is not an object key.
 pub(super) fn name_of(key: &[u8]) -> Option<&str> {
     std::str::from_utf8(key).ok()?.strip_prefix(OBJECTS)
 }
 
-/// Resource, namespace and name within that.
+/// Splits a stripped key into resource, namespace and name.
 pub(super) fn split(name: &str) -> Option<(GroupResource, &str, &str)> {
     let (group, rest) = name.split_once('/')?;
     let (resource, rest) = rest.split_once('/')?;

@@ -1,4 +1,4 @@
-//! For how long which resource is kept.
+//! History retention options.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -10,10 +10,11 @@ use crate::{catalog, storage::purge_marks::PURGED};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// For how long everything is kept that no option names. A restore of the whole store to a time reaches as far as its shortest retention.
+/// The retention of keys that no option covers. The shortest retention limits how far back the whole store
+/// can be restored.
 const SHORT: Duration = Duration::from_secs(4 * 3600);
 
-/// Resources that machines rewrite all the time, and that nobody brings back.
+/// High-churn, machine-written resources that users do not restore.
 const NOISE: [&str; 6] = [
     "endpoints",
     "endpointslices.discovery.k8s.io",
@@ -23,18 +24,19 @@ const NOISE: [&str; 6] = [
     "nodeports.ranges",
 ];
 
-/// Options of history. Every server of a cluster must be given the same.
+/// History options. They must be identical on every server of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// Whether writes record their author, and the past can be read; default true.
+    /// Whether writes record their author and history can be read; default true.
     pub enabled: bool,
-    /// For how long resources are kept that `resources` does not name; default three days, which covers a weekend.
+    /// The retention of resources not listed in `resources`; default three days, which covers a weekend.
     pub retention: Duration,
-    /// The same by resource, such as `pods` or `deployments.apps`; by default four hours for pods. With zero it has no list of changes,
-    /// and can be read only within the store's window. Leases, Events, endpoints and IP addresses that are not named here are kept for
-    /// four hours, and have no such list.
+    /// Retention by resource, such as `pods` or `deployments.apps`; default four hours for pods. With zero, a
+    /// resource has no change log and is readable only within the store's compaction window. Unless listed
+    /// here, Leases, Events, endpoints and IP addresses are retained for four hours and have no change log.
     pub resources: BTreeMap<String, Duration>,
-    /// Bytes of old values beyond the store's window; default 512 MiB. Beyond that the namespace that uses the most loses its oldest.
+    /// Maximum bytes of old values outside the store's compaction window; default 512 MiB. When exceeded, the
+    /// namespace using the most space loses its oldest values.
     pub bytes_max: u64,
 }
 
@@ -46,7 +48,7 @@ impl Default for Options {
 }
 
 impl Options {
-    /// Applies a rule: `7d` sets the default retention, and `pods=1h` that of one resource.
+    /// Applies a retention rule: `7d` sets the default, and `pods=1h` overrides it for one resource.
     pub fn set_retention(&mut self, rule: &str) -> Result<(), Invalid> {
         let (resource, text) = rule.split_once('=').unwrap_or(("", rule));
         let retention = parse_duration(text)
@@ -64,10 +66,10 @@ impl Options {
         Ok(())
     }
 
-    /// What the store has to keep for these options. Give it to the store below the registry.
+    /// Returns the retention rules to configure on the registry's underlying store.
     pub fn store_retention(&self) -> Retention {
         if !self.enabled {
-            // This rule keeps nothing beyond the window, but makes the budget apply.
+            // This rule retains no additional history, but is needed for the size limit to apply.
             let rules = vec![Rule { prefix: String::new(), seconds: 0 }];
             return Retention { rules, bytes_max: self.bytes_max, ..Retention::default() };
         }
@@ -79,7 +81,8 @@ impl Options {
         }
         let rules =
             times.into_iter().map(|(prefix, time)| Rule { prefix, seconds: time.as_secs() }).collect();
-        // A key up to its fourth slash is a resource. If a fifth follows, it ends the namespace.
+        // The key prefix up to the fourth slash identifies the resource. The namespace, if any, extends to
+        // the fifth slash.
         Retention {
             rules,
             bytes_max: self.bytes_max,
@@ -96,7 +99,7 @@ impl Options {
     }
 }
 
-/// Reads a duration as Go writes it, or whole days such as `3d`.
+/// Parses a Go duration, or a whole number of days such as `3d`.
 pub fn parse_duration(text: &str) -> Option<Duration> {
     match text.strip_suffix('d') {
         Some(days) => (24 * HOUR).checked_mul(u32::from(days.parse::<u16>().ok()?)),

@@ -1,8 +1,9 @@
-//! Watches that leave out changes which their client has no use for.
+//! Watches that skip modifications irrelevant to the client.
 //!
-//! Every node follows the addresses of all others. If it heard of each heartbeat, a cluster's load would grow with the square of its size.
-//! A watch of all namespaces asks for less with a label selector that holds for every object, so a server that does not know it sends all
-//! changes. Changes from before the watch began are sent in any case.
+//! Every node watches the addresses of all other nodes. Delivering every heartbeat to these watches would
+//! make the load quadratic in cluster size. An all-namespaces watch opts in to filtering with a special label
+//! selector. The selector matches every object, so servers without this feature simply send all changes.
+//! Changes from before the watch started are never filtered.
 //!
 //! | selector has | a modification is sent if it changes the labels, or |
 //! |---|---|
@@ -12,7 +13,7 @@
 use serde::Deserialize;
 use serde_json::Value;
 
-/// Which modifications a watch wants.
+/// The set of fields whose modifications a watch receives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Aspect {
     Addresses,
@@ -22,7 +23,7 @@ pub(crate) enum Aspect {
 impl Aspect {
     pub(crate) const ALL: [Self; 2] = [Self::Addresses, Self::AddressesAndReadiness];
 
-    /// The one that a label selector names.
+    /// Returns the aspect requested by a label selector, if any.
     pub(crate) fn of(selector: &str) -> Option<Self> {
         selector.split(',').find_map(|term| match term.trim() {
             "!watch.kontiki.io/addresses-only" => Some(Self::Addresses),
@@ -31,7 +32,7 @@ impl Aspect {
         })
     }
 
-    /// Whether two encoded objects differ in it. What cannot be read does.
+    /// Whether two encoded objects differ in this aspect. Unparsable objects always differ.
     pub(crate) fn differs(self, before: &[u8], after: &[u8]) -> bool {
         let read = |json: &[u8]| {
             let mut object: Object = serde_json::from_slice(json).ok()?;

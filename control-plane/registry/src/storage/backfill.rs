@@ -1,8 +1,8 @@
-//! Reads the recent past of a resource back from the store.
+//! Backfills a resource's watch history from the store.
 //!
-//! A cache remembers only what happened since it was filled. After a restart of the server, or at a server where nobody has asked for
-//! the resource yet, every watch that resumes would be expired and all clients would list at once. Instead the first of them has the
-//! history extended, once for all.
+//! A cache records only the changes since it was loaded. After a restart, or for a resource not yet cached on
+//! this server, every resumed watch would expire and all clients would relist at once. Instead, the first
+//! such watch extends the history for all of them.
 
 use std::sync::Arc;
 
@@ -15,17 +15,18 @@ use tokio::time::Instant;
 use super::{Cache, Change, Storage, codec, encryption::is_sealed, history::History, selection::Selection};
 use crate::limits;
 
-/// What earlier attempts to extend a history have shown.
+/// Limits learned from earlier backfill attempts.
 #[derive(Default)]
 pub(super) struct Limit {
-    /// It cannot be extended back to this revision.
+    /// The history cannot be extended back to this revision.
     out_of_reach: i64,
-    /// After a failure nobody tries before this, or all who waited in line would wait for a failure of their own.
+    /// The earliest time at which a failed backfill may be retried. Until then, queued callers return
+    /// immediately instead of each waiting for its own attempt to fail.
     retry_at: Option<Instant>,
 }
 
 impl Storage {
-    /// Tries to make the history of a cache reach back to `revision` for a watch. If it fails, watches from there are expired.
+    /// Tries to extend a cache's history back to `revision`. On failure, watches from that revision expire.
     pub(crate) async fn backfill(&self, cache: &Cache, revision: i64, selection: &Selection) {
         let span = self.reached() - revision;
         let floor = || cache.extensible_floor(revision, selection);
@@ -38,7 +39,8 @@ impl Storage {
         }
         let Some(until) = floor().filter(|_| revision > limit.out_of_reach) else { return };
         let read = async {
-            // Further back than was asked for, because other watches will come from a little earlier.
+            // Read further back than requested, because other watches will resume from slightly older
+            // revisions.
             match self.history(cache, (revision - span.max(0) / 2).max(1), until).await {
                 Err(Error::Compacted { .. }) => self.history(cache, revision, until).await,
                 read => read,
@@ -63,7 +65,7 @@ impl Storage {
     }
 }
 
-/// The history after a revision and up to `until`, from a watch that begins there.
+/// Collects the changes in `(after, until]` from a store watch.
 async fn collect(cache: &Cache, mut messages: WatchStream, after: i64, until: i64) -> Result<History, Error> {
     let (mut history, mut seen) = (History::default(), after);
     history.begin(after);
@@ -77,7 +79,8 @@ async fn collect(cache: &Cache, mut messages: WatchStream, after: i64, until: i6
                 for change in changes {
                     match decode(cache, &change) {
                         Some(change) => history.push(Arc::new(change)),
-                        // A history has no gaps (invariant S3), so it begins after what cannot be told.
+                        // The history must have no gaps (invariant S3), so restart it after an undecodable
+                        // change.
                         None => history.begin(change.kv.mod_revision.0),
                     }
                     tokio::task::consume_budget().await;
@@ -88,7 +91,7 @@ async fn collect(cache: &Cache, mut messages: WatchStream, after: i64, until: i6
     Ok(history)
 }
 
-/// `None` if a value is still encrypted, or the state before is compacted.
+/// Returns `None` if a value is still encrypted or the previous value was compacted.
 fn decode(cache: &Cache, change: &StoreChange) -> Option<Change> {
     let read = |kv: &store_client::KeyValue| if is_sealed(&kv.value) { None } else { cache.object(kv) };
     let (revision, deleted) = (change.kv.mod_revision.0, change.kind == ChangeKind::Delete);
@@ -113,7 +116,7 @@ mod tests {
         let cache = Cache::new(pods.location.clone().unwrap());
         let put = |at: i64| {
             let value = codec::encode(&json!({"metadata": {"name": format!("p{at}")}})).unwrap();
-            // The second is an update whose previous state is compacted.
+            // The second change is an update whose previous state has been compacted.
             let (revision, create_revision) = (Revision(at), Revision(if at == 12 { 1 } else { at }));
             let kv = KeyValue { value, create_revision, mod_revision: revision, ..KeyValue::default() };
             let changes = vec![StoreChange { kind: ChangeKind::Put, kv, prev_kv: None }];

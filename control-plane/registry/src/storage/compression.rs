@@ -1,7 +1,7 @@
-//! Chooses how a large cache keeps an object: as a delta from a similar one, or whole and as a base for others.
+//! Decides whether a large cache stores an object as a delta against a similar one, or in full as a new base.
 //!
-//! A base has about the size of the objects that refer to it. So even where each object keeps a base of its own alive, a cache takes
-//! less than twice the bytes of its objects.
+//! A base is about as large as the objects that refer to it. Even if every object keeps a separate base
+//! alive, the cache therefore uses less than twice the objects' total size.
 
 use std::{collections::VecDeque, ops::Bound, sync::Arc};
 
@@ -11,13 +11,14 @@ use crate::{Json, catalog::StorageLocation, contract::Encoded, delta, json::Base
 /// Compresses the objects of one resource.
 #[derive(Debug, Default)]
 pub(super) struct Compressor {
-    /// The bases that were used last, the newest first.
+    /// Recently used bases, most recent first.
     recent: VecDeque<Arc<Base>>,
     is_off: bool,
 }
 
 impl Compressor {
-    /// Secrets stay whole: as a base, one would stay in memory after its deletion, and the time that a delta takes tells of its base.
+    /// Creates a compressor. Compression is disabled for Secrets: a Secret used as a base would stay in
+    /// memory after its deletion, and the time taken to encode a delta would leak information about the base.
     pub(super) fn new(location: &StorageLocation) -> Self {
         Self { recent: VecDeque::new(), is_off: location.is_secret() }
     }
@@ -33,7 +34,7 @@ impl Compressor {
         objects.insert(key, compressed)
     }
 
-    /// Returns the same object in less memory, to be inserted into `objects` at `key`.
+    /// Returns the object in compressed form, for insertion into `objects` at `key`.
     pub(super) fn compress(&mut self, objects: &Objects, key: &str, object: &Arc<Encoded>) -> Arc<Encoded> {
         if self.is_off
             || objects.by_key.len() < limits::DELTA_OBJECTS_MIN
@@ -42,7 +43,7 @@ impl Compressor {
             return Arc::clone(object);
         }
         let text = object.json.bytes();
-        // Replicas are adjacent by name.
+        // Replicas of the same workload are adjacent in name order.
         let mut preceding = objects.by_key.range::<_, str>((Bound::Unbounded, Bound::Excluded(key)));
         let sibling = preceding.next_back().map(|(_, sibling)| sibling);
         let mut neighbours = objects.by_key.get(key).into_iter().chain(sibling);
@@ -69,7 +70,8 @@ pub(super) fn compress_deleted(object: &Arc<Encoded>, before: &Encoded) -> Arc<E
         .map_or_else(|| Arc::clone(object), |json| Arc::new(object.with_json(json)))
 }
 
-/// Tries the bases that are closest in size, and always the first one, which is that of the nearest relative.
+/// Encodes `text` as a delta against one of `bases`. Tries the bases closest in size, and always tries the
+/// first candidate, which belongs to the most closely related object.
 fn find_delta<'a>(bases: impl Iterator<Item = &'a Arc<Base>>, text: &[u8]) -> Option<Json> {
     let distance = |base: &Base| base.len().abs_diff(text.len());
     let mut bases: Vec<_> =
@@ -92,7 +94,8 @@ fn find_delta<'a>(bases: impl Iterator<Item = &'a Arc<Base>>, text: &[u8]) -> Op
     best
 }
 
-/// Whether an object is much closer to its sibling than to its base. Every further replica would repeat the same large delta.
+/// Whether an object is much more similar to its sibling than to its base. Without a new base, every further
+/// replica would repeat the same large delta.
 fn needs_own_base(json: &Json, text: &[u8], sibling: &Json) -> bool {
     json.own_len() > limits::DELTA_REBASE_BYTES
         && limits::DELTA_OBJECT_BYTES.contains(&sibling.len())
@@ -111,7 +114,7 @@ mod tests {
         let (mut compressor, mut objects, mut texts) =
             (Compressor::default(), Objects::default(), Vec::new());
         for at in 0..4 * limits::DELTA_OBJECTS_MIN {
-            // Two workloads, whose pods come in turns.
+            // Interleave the pods of two workloads.
             let variables: Vec<_> =
                 (0..40).map(|n| json!({"name": format!("V{}", n * 7919 + at % 2 * 31)})).collect();
             let name = format!("app{}-{at}", at % 2);

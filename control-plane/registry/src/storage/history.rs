@@ -1,4 +1,4 @@
-//! The recent past of one resource, bounded in changes and bytes.
+//! The recent changes of one resource, bounded in count and bytes.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -9,22 +9,23 @@ use std::{
 use super::{objects::NODE_NAME, selection::Selection};
 use crate::{contract::Encoded, limits};
 
-/// One change of one object.
+/// A change to a cached object.
 #[derive(Debug)]
 pub(crate) struct Change {
     /// The store's revision.
     pub(crate) revision: i64,
-    /// The object after the change; for a deletion the last one, at the revision of the deletion.
+    /// The object after the change. For a deletion, its last state at the deletion's revision.
     pub(crate) object: Arc<Encoded>,
-    /// The object before; `None` when it was created.
+    /// The object before the change, or `None` for a creation.
     pub(crate) before: Option<Arc<Encoded>>,
-    /// Whether it was deleted.
+    /// Whether the object was deleted.
     pub(crate) deleted: bool,
 }
 
 impl Change {
     fn bytes(&self) -> usize {
-        // Compressed objects count in full, because the history may be the last owner of their bases.
+        // Count compressed objects at their uncompressed size, because the history may hold the last
+        // reference to their bases.
         self.before.as_ref().map_or(0, |before| before.json.len()).max(self.object.json.len())
             + if self.deleted { self.object.json.len() } else { 0 }
             + 128
@@ -35,20 +36,21 @@ impl Change {
 #[derive(Debug, Default)]
 pub(super) struct History {
     changes: VecDeque<Arc<Change>>,
-    /// For each change, hashes of its name and of its nodes before and after. Thousands of watches resume at once, and each
-    /// passes over the changes of the others without reading them.
+    /// For each change, hashes of the object's name and its old and new node. They let thousands of resuming
+    /// watches skip unrelated changes without reading them.
     hashes: VecDeque<[u64; 3]>,
     bytes: usize,
     floor: i64,
-    /// The last dropped change of each node, since `nodes_floor`. The watch of a quiet node is up to a minute old, which is more
-    /// than the history of pods holds in a busy cluster. It can resume if nothing of its own was dropped.
+    /// The revision of each node's last evicted change since `nodes_floor`. An idle node's watch can be at a
+    /// resource version from a minute ago, which the pod history of a busy cluster no longer covers. The
+    /// watch can still resume if no later change for that node was evicted.
     dropped_by_node: HashMap<Box<str>, i64>,
     nodes_floor: i64,
     has_dropped: bool,
 }
 
 impl History {
-    /// Begins at a revision: only what comes after it will be known.
+    /// Resets the history to start after `floor`.
     pub(super) fn begin(&mut self, floor: i64) {
         *self = Self { floor, nodes_floor: floor, ..Self::default() };
     }
@@ -90,14 +92,16 @@ impl History {
         }
     }
 
-    /// The revision up to which earlier changes are needed, if they would let this watch resume from `revision`.
+    /// Returns the revision up to which a backfill must read, if a backfill would let this watch resume from
+    /// `revision`.
     pub(super) fn extensible_floor(&self, revision: i64, selection: &Selection) -> Option<i64> {
         let has_dropped =
             selected_node(selection).map_or(self.has_dropped, |node| self.dropped_by_node.contains_key(node));
         (!has_dropped && revision < self.nodes_floor).then_some(self.nodes_floor)
     }
 
-    /// Begins earlier, if it still begins where `older` ends: at `floor`. What there is no room for still tells which nodes were quiet.
+    /// Prepends `older`, which ends at `floor`, if this history still starts there. Changes that do not fit
+    /// still update the per-node eviction record.
     pub(super) fn prepend(&mut self, floor: i64, mut older: Self) {
         if self.nodes_floor != floor {
             return;
@@ -125,7 +129,8 @@ impl History {
             .any(|change| change.object.namespace == namespace)
     }
 
-    /// The changes after `revision`, among them all that concern `selection`; or the oldest revision that can still be asked for.
+    /// Returns a superset of the changes after `revision` that match `selection`. If `revision` is too old,
+    /// the error contains the oldest available revision.
     pub(super) fn since(
         &self,
         revision: i64,

@@ -1,11 +1,12 @@
-//! The fields that kube-apiserver writes as `null` when they are unset: times that are not pointers, and pointers, lists and maps
-//! without `omitempty`. Clients that read plain JSON rely on these keys.
+//! The fields that kube-apiserver writes as `null` when they are unset: times that are not pointers, and
+//! pointers, lists and maps without `omitempty`. Clients that read plain JSON rely on these keys.
 //!
-//! The nulls exist only in encoded objects. They are added by encoding, so reads copy bytes, and removed by parsing, so the verbs
-//! see the same tree whether or not an object was stored with them.
+//! The nulls exist only in encoded objects. Encoding adds them, so reads can simply copy bytes. Parsing
+//! removes them, so request handlers see the same value whether or not the object was stored with nulls.
 //!
-//! No null is stored within a `spec`. A server of the previous version would take it for a change: it would increment the generation,
-//! or reject every update of an object whose spec is immutable. For [`NULLABLE_SPECS`] they are added when a stored value is decoded.
+//! Nulls are never stored within a `spec`. A server of the previous version would treat them as a change, and
+//! would increment the generation or reject every update to an object with an immutable spec. For
+//! [`NULLABLE_SPECS`], the nulls are added when a stored value is decoded.
 
 use std::{collections::BTreeMap, sync::LazyLock};
 
@@ -16,11 +17,12 @@ use api::{
 use serde::{Serialize, Serializer};
 use serde_json::{Map, Value, value::RawValue};
 
-/// Levels of types that are searched. It only guards against a recursive type.
+/// The maximum type nesting depth to search. Only guards against recursive types.
 const DEPTH_MAX: usize = 12;
 
-/// The kinds whose spec gets nulls, which costs one more parse per revision. Pods and workloads are left out: they are large and change
-/// often, and have nullable fields only in rare volume sources and Job policies.
+/// The kinds whose unset spec fields are served as `null`, at the cost of one extra parse per revision. Pods
+/// and workloads are excluded: they are large and change often, and have nullable fields only in rare volume
+/// sources and Job policies.
 const NULLABLE_SPECS: [&str; 6] =
     ["CSINode", "Ingress", "LimitRange", "PersistentVolumeClaim", "ResourceClaim", "ResourceClaimTemplate"];
 
@@ -77,7 +79,8 @@ pub(crate) fn with_nulls(object: &Value) -> serde_json::Result<Value> {
     serde_json::to_value(WithNulls::new(object))
 }
 
-/// Adds the nulls within `spec` to the text of a stored object, if it can have any. `head` is the text before the fields of `metadata`.
+/// Returns the JSON `text` of a stored object with explicit nulls added to its `spec`, or `None` if the kind
+/// needs none. `head` is the JSON up to and including the opening brace of `metadata`.
 pub(super) fn with_spec_nulls(head: &[u8], text: &[u8]) -> Option<Vec<u8>> {
     let kind = head.strip_suffix(b"\",\"metadata\":{")?.rsplit(|byte| *byte == b'"').next()?;
     let kind = NULLABLE_SPECS.into_iter().find(|name| name.as_bytes() == kind)?;
@@ -154,7 +157,8 @@ impl Nullable {
     }
 }
 
-/// The rule of Go's `encoding/json`. `omitempty` has no effect on a time, which is a struct.
+/// Whether Go's `encoding/json` writes `null` for the unset field. `omitempty` has no effect on timestamps,
+/// which are structs.
 fn is_null_when_unset(field: &Field) -> bool {
     let shape = &Table::builtin().get(field.ty).shape;
     if field.go.omit_zero {

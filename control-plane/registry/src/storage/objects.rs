@@ -6,22 +6,22 @@ use imbl::OrdMap;
 
 use crate::contract::Encoded;
 
-/// The field of pods that thousands of agents select by.
+/// The indexed pod field. Thousands of node agents may select pods by this field.
 pub(super) const NODE_NAME: &str = "spec.nodeName";
 
-/// Objects by `namespace/name`, or by name where there are no namespaces; the order of the store's keys.
+/// Objects keyed by `namespace/name`, or by name if cluster-scoped. The order matches the store's key order.
 pub(super) type ByKey = OrdMap<Arc<str>, Arc<Encoded>>;
 
-/// See the module.
+/// The cached objects of one resource, indexed by key and by node.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Objects {
     pub(super) by_key: ByKey,
-    /// The same objects by [`NODE_NAME`], where that can be selected by. Those without a node are under the empty name.
+    /// An index by [`NODE_NAME`], if that field is selectable. Unassigned objects are under the empty name.
     pub(super) by_node: OrdMap<Arc<str>, ByKey>,
 }
 
 impl Objects {
-    /// Answers what was there before.
+    /// Inserts an object and returns its previous version.
     pub(super) fn insert(&mut self, key: Arc<str>, object: Arc<Encoded>) -> Option<Arc<Encoded>> {
         // Both maps share one copy of the key.
         let known = self.by_key.get_key_value(&*key).map(|(known, _)| Arc::clone(known));
@@ -42,7 +42,7 @@ impl Objects {
         before
     }
 
-    /// Answers what was there.
+    /// Removes and returns an object.
     pub(super) fn remove(&mut self, key: &str) -> Option<Arc<Encoded>> {
         let before = self.by_key.remove(key)?;
         if let Some(node) = before.fields.get(NODE_NAME) {

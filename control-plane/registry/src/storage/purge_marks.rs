@@ -1,4 +1,5 @@
-//! The marks that hide purged values. They are in the store, so they hold on every server and across restarts.
+//! Markers that hide purged values. They are persisted in the store, so they apply on every server and across
+//! restarts.
 
 use std::collections::HashMap;
 
@@ -9,16 +10,19 @@ use store_client::{KeyRange, KeyValue, Range};
 use super::Storage;
 use crate::limits;
 
-/// The key of a mark is this prefix and the key of the object. Its value is the oldest readable revision, in decimal digits.
+/// The key prefix of purge markers, followed by the object's key. A marker's value is the oldest readable
+/// revision in decimal.
 pub(crate) const PURGED: &str = "/history/purged";
 
-/// The oldest revision that a mark lets through. A damaged mark hides everything older than itself.
+/// Returns the oldest readable revision according to a marker. A corrupt marker hides everything older than
+/// itself.
 pub(crate) fn kept_from(mark: &KeyValue) -> i64 {
     serde_json::from_slice(&mark.value).unwrap_or(mark.mod_revision.0)
 }
 
 impl Storage {
-    /// Whether each value, given by its key and the revision that wrote it, was purged. The read is linearizable.
+    /// Whether each value, given by its key and the revision that wrote it, was purged. The read is
+    /// linearizable.
     pub(crate) async fn are_purged(&self, values: &[(Bytes, i64)]) -> Result<Vec<bool>, Status> {
         let (Some((first, _)), Some((last, _))) = (values.iter().min(), values.iter().max()) else {
             return Ok(Vec::new());

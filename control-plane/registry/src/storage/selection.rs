@@ -1,4 +1,4 @@
-//! Which objects a list or a watch is about: namespace, labels, fields.
+//! The namespace, label and field filters of a list or watch.
 
 use api::{
     Status,
@@ -19,14 +19,15 @@ pub(crate) struct Selection {
     pub(crate) namespace: String,
     labels: LabelSelector,
     fields: FieldSelector,
-    /// Which modifications a watch wants, if not all.
+    /// An optional filter on which modifications a watch receives.
     pub(super) aspect: Option<Aspect>,
 }
 
 impl Selection {
-    /// Parses the selectors of a request; unknown fields are refused as upstream refuses them.
+    /// Parses a request's selectors. Unknown fields are rejected with upstream's errors.
     pub(crate) fn parse(row: &Resource, namespace: &str, labels: &str, fields: &str) -> Result<Self, Status> {
-        // Which objects other fields select could change without the aspect.
+        // Do not filter changes by `Aspect` if there is a field selector. An object could start or stop
+        // matching the selector through a change that the aspect filter would drop.
         let aspect = Aspect::of(labels).filter(|_| namespace.is_empty() && fields.is_empty());
         let labels = LabelSelector::parse(labels).map_err(|why| Status::bad_request(why.to_string()))?;
         let fields = FieldSelector::parse(fields).map_err(|why| Status::bad_request(why.to_string()))?;
@@ -48,12 +49,13 @@ impl Selection {
         Ok(Self { namespace: namespace.to_owned(), labels, fields, aspect })
     }
 
-    /// Whether it names fields that a kind declares: not all versions of a custom resource have them.
+    /// Whether the selector uses kind-specific fields, which may not exist in every version of a custom
+    /// resource.
     pub(crate) fn names_declared_fields(&self) -> bool {
         self.fields.terms().iter().any(|term| !term.field.starts_with("metadata."))
     }
 
-    /// The selection without its fields.
+    /// Returns a copy without the field selector.
     pub(crate) fn without_fields(&self) -> Self {
         Self { fields: FieldSelector::default(), ..self.clone() }
     }
@@ -63,7 +65,7 @@ impl Selection {
         self.labels.is_empty() && self.fields.is_empty()
     }
 
-    /// The value that a field must have, when the selection says so.
+    /// Returns the exact value that the selector requires for a field, if any.
     pub(crate) fn required(&self, field: &str) -> Option<&str> {
         self.fields.required(field)
     }
@@ -75,7 +77,7 @@ impl Selection {
             && (self.fields.is_empty() || self.fields.matches_with(|field| field_value(object, field)))
     }
 
-    /// What a change looks like through the selection; `None` when nothing of it shows.
+    /// Returns the event type that a change produces for this selection, or `None` if it is not visible.
     pub(crate) fn event(&self, change: &Change) -> Option<EventKind> {
         let before = change.before.as_ref().is_some_and(|object| self.matches(object));
         let after = !change.deleted && self.matches(&change.object);

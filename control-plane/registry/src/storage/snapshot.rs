@@ -1,4 +1,4 @@
-//! One moment of the watch cache of a resource.
+//! Point-in-time snapshots of a watch cache.
 
 use std::{ops::Bound, sync::Arc};
 
@@ -8,7 +8,7 @@ use super::{
 };
 use crate::contract::Encoded;
 
-/// A consistent moment of the watch cache of one resource. Cheap to take, and to keep for a short while.
+/// A consistent snapshot of one resource's watch cache. Cheap to take and to hold briefly.
 #[derive(Clone, Debug)]
 pub struct Snapshot {
     pub(super) revision: i64,
@@ -16,22 +16,22 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    /// The store's revision of this moment.
+    /// The store revision of the snapshot.
     pub fn revision(&self) -> i64 {
         self.revision
     }
 
-    /// One object; `namespace` is empty for resources without namespaces.
+    /// Returns an object. `namespace` is empty for cluster-scoped resources.
     pub fn get(&self, namespace: &str, name: &str) -> Option<&Arc<Encoded>> {
         self.objects.by_key.get(key(namespace, name).as_str())
     }
 
-    /// How many objects there are.
+    /// Returns the number of objects.
     pub fn len(&self) -> usize {
         self.objects.by_key.len()
     }
 
-    /// Whether there are none.
+    /// Whether the snapshot has no objects.
     pub fn is_empty(&self) -> bool {
         self.objects.by_key.is_empty()
     }
@@ -46,13 +46,14 @@ impl Snapshot {
         self.after(namespace, "").map(|(_, object)| object)
     }
 
-    /// Only the objects whose selectable field `spec.nodeName` names this node. It takes no longer in a large cluster.
+    /// Returns the objects whose `spec.nodeName` is `node`. Uses an index, so it stays fast in large
+    /// clusters.
     #[must_use]
     pub fn on_node(&self, node: &str) -> Self {
         self.only(self.objects.by_node.get(node).cloned().unwrap_or_default())
     }
 
-    /// The part that has all that a selection matches, as far as an index tells.
+    /// Uses the name or node index to narrow the snapshot to a superset of the selection's matches.
     pub(crate) fn narrowed(&self, selection: &Selection) -> Self {
         let has_namespaces = || self.iter().next().is_some_and(|object| !object.namespace.is_empty());
         let name = selection.required("metadata.name");
@@ -71,7 +72,8 @@ impl Snapshot {
         Self { revision: self.revision, objects: Objects { by_key, ..Objects::default() } }
     }
 
-    /// The objects of one namespace (or of all, when empty) whose key is not below `start`.
+    /// Iterates over the objects with keys at or after `start`, in `namespace` or, if that is empty, in all
+    /// namespaces.
     pub(crate) fn after<'a>(
         &'a self,
         namespace: &str,

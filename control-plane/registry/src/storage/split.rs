@@ -1,5 +1,6 @@
-//! Parses a stored object except for the parts that a write does not read, which stay text and are stored again as they are.
-//! `managedFields` are half of a pod, and its containers and volumes are most of the rest.
+//! Partial parsing of stored objects. Parts that a write does not read are kept as text and written back
+//! unchanged. `managedFields` account for half of a pod's size, and containers and volumes for most of the
+//! rest.
 
 use api::Status;
 use serde_json::Value;

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 const ENGINE: base64::engine::GeneralPurpose = base64::engine::general_purpose::URL_SAFE_NO_PAD;
 const VERSION: &str = "meta.k8s.io/v1";
 
-/// Where the next page begins.
+/// A continue token, which identifies the start of the next page.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Token {
     v: String,
@@ -16,28 +16,29 @@ pub(crate) struct Token {
     pub(crate) rv: i64,
     /// First key of the page, within the resource.
     pub(crate) start: String,
-    /// How many objects there are from `start` on, so that not every page counts them. Only the client's own count depends on it.
+    /// The number of objects from `start` on, cached to avoid recounting on every page. A client that tampers
+    /// with this value affects only the `remainingItemCount` in its own responses.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) remaining: Option<usize>,
 }
 
 impl Token {
-    /// The page from `start` on, at a revision.
+    /// Creates a token for the page that begins at `start` at revision `rv`.
     pub(crate) fn new(rv: i64, start: &str) -> Self {
         Self { v: VERSION.into(), rv, start: start.into(), remaining: None }
     }
 
-    /// With the number of objects from its start on.
+    /// Sets the number of remaining objects.
     pub(crate) fn counted(self, remaining: Option<usize>) -> Self {
         Self { remaining, ..self }
     }
 
-    /// As it goes over the wire.
+    /// Encodes the token for the client.
     pub(crate) fn encode(&self) -> String {
         ENGINE.encode(serde_json::to_vec(self).expect("strings and numbers encode"))
     }
 
-    /// Reads what a client sent back.
+    /// Parses a client's continue token. Fails with 400 if it is invalid.
     pub(crate) fn parse(text: &str) -> Result<Self, Status> {
         let invalid = |why: &str| Status::bad_request(format!("continue key is not valid: {why}"));
         let bytes = ENGINE.decode(text.trim_end_matches('=')).map_err(|why| invalid(&why.to_string()))?;

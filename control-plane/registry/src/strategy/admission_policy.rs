@@ -1,7 +1,7 @@
 //! ValidatingAdmissionPolicies, MutatingAdmissionPolicies and their bindings.
 //!
-//! Rules and messages are those of `pkg/apis/admissionregistration/validation` (v1.36). An expression that does not compile is refused here, so
-//! that nobody learns of it from a request that fails.
+//! Rules and messages follow `pkg/apis/admissionregistration/validation` (v1.36). Expressions that do not
+//! compile are rejected here, before they can make other requests fail.
 
 use std::collections::BTreeSet;
 
@@ -15,15 +15,15 @@ use super::{
 };
 use crate::policy;
 
-/// A policy of either kind.
+/// The strategy for validating and mutating admission policies.
 pub(super) struct Policy {
-    /// Whether it changes objects.
+    /// Whether the kind is MutatingAdmissionPolicy.
     pub(super) mutates: bool,
 }
 
-/// What says where a policy holds.
+/// The strategy for admission policy bindings.
 pub(super) struct Binding {
-    /// Whether that policy changes objects.
+    /// Whether the kind is MutatingAdmissionPolicyBinding.
     pub(super) mutates: bool,
 }
 
@@ -44,7 +44,7 @@ impl Strategy for Policy {
             None => causes.push(Cause::required("spec.matchConstraints", "")),
             Some(constraints) => {
                 resources("spec.matchConstraints", constraints, self.mutates, causes);
-                // They say what `object` is.
+                // Resource rules are required because they determine the type of `object`.
                 if items(constraints.get("resourceRules")).next().is_none() {
                     causes.push(Cause::required("spec.matchConstraints.resourceRules", ""));
                 }
@@ -106,7 +106,7 @@ fn required(path: &str, value: Option<&Value>, why: &str, causes: &mut Vec<Cause
     }
 }
 
-/// `matchConstraints` or `matchResources`.
+/// Validates `matchConstraints` or `matchResources`.
 fn resources(path: &str, constraints: &Value, mutates: bool, causes: &mut Vec<Cause>) {
     one_of(&format!("{path}.matchPolicy"), constraints.get("matchPolicy"), &["Equivalent", "Exact"], causes);
     for selector in ["namespaceSelector", "objectSelector"] {
@@ -117,7 +117,7 @@ fn resources(path: &str, constraints: &Value, mutates: bool, causes: &mut Vec<Ca
             webhook::validate_rule(&format!("{path}.{field}[{at}]"), rule, causes);
         }
     }
-    // Nothing else can be changed.
+    // Only CREATE and UPDATE requests can be mutated.
     for rule in items(constraints.get("resourceRules")).filter(|_| mutates) {
         for operation in items(rule.get("operations")) {
             one_of(

@@ -13,9 +13,9 @@ use crate::{
     tree::{copy, set, set_default, take},
 };
 
-/// See the module.
+/// The ConfigMap strategy.
 pub(super) struct ConfigMap;
-/// See the module.
+/// The Secret strategy.
 pub(super) struct Secret;
 
 const SECRET_FIELDS: &[Selectable] = &[Selectable::text("type", &["type"])];
@@ -47,7 +47,7 @@ impl Strategy for Secret {
 
     fn defaults(&self, object: &mut Value) {
         set_default(object, &["type"], "Opaque");
-        // Write-only text becomes data at once, so that it is never stored or shown.
+        // `stringData` is write-only. Merge it into `data` now, so that it is never stored or returned.
         if let Some(Value::Object(texts)) = take(object, &["stringData"]) {
             for (key, value) in texts {
                 if let Value::String(text) = value {
@@ -97,7 +97,7 @@ impl Strategy for Secret {
                 Some(bytes) if bytes.is_empty() && *key == "ssh-privatekey" => {
                     causes.push(Cause::required(path, ""))
                 }
-                // The parser's own message could quote the content.
+                // Omit the parser's error message, which could quote the secret data.
                 Some(bytes)
                     if key.starts_with(".docker")
                         && serde_json::from_slice::<Option<Map<String, Value>>>(&bytes).is_err() =>
@@ -146,7 +146,7 @@ fn keys(field: &str, data: Option<&Value>, causes: &mut Vec<Cause>) {
     }
 }
 
-/// `encoded` counts with the bytes that its base64 stands for.
+/// Validates the total data size. Base64 values in `encoded` count by their decoded size.
 fn size(path: &str, plain: Option<&Value>, encoded: Option<&Value>, causes: &mut Vec<Cause>) {
     let plain = entries(plain).map(|(_, value)| rules::text(value, "").len());
     let encoded =

@@ -1,4 +1,4 @@
-//! Defaults of one container.
+//! Container defaulting.
 
 use api::pointer::Pointer as _;
 use serde_json::{Value, json};
@@ -9,7 +9,7 @@ use super::{
 };
 use crate::tree::{items_mut, object_at, set_default};
 
-/// Sets what a container does not say, in pods and in templates.
+/// Applies the container defaults shared by pods and pod templates.
 pub(super) fn defaults(container: &mut Value) {
     let policy = image::pull_policy(text(container, "/image"));
     set_default(container, &["imagePullPolicy"], policy);
@@ -39,7 +39,8 @@ pub(super) fn defaults(container: &mut Value) {
     }
 }
 
-/// Sets what follows from other fields. Only in pods: whoever changes those of a template would have to change it, too.
+/// Applies the container defaults that are derived from other fields. These apply only to pods, not to pod
+/// templates, where editing the source fields would leave the derived ones stale.
 pub(super) fn pod_defaults(container: &mut Value, host_network: bool) {
     for exposed in items_mut(container, "/ports") {
         if host_network && let Some(number) = exposed.get("containerPort").cloned() {
@@ -67,7 +68,7 @@ fn http_defaults(get: &mut Value) {
     set_default(get, &["scheme"], "HTTP");
 }
 
-/// A limit without a request is the request, too.
+/// Defaults each missing resource request to its limit.
 fn requests_from_limits(container: &mut Value) {
     let Some(limits) = container.at("/resources/limits").and_then(Value::as_object).cloned() else {
         return;

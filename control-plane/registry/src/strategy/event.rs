@@ -1,4 +1,4 @@
-//! Events: kept for a while, written in two vocabularies.
+//! Events, which expire after a TTL and are served by both `v1` and `events.k8s.io/v1`.
 
 use api::status::Cause;
 use serde_json::Value;
@@ -12,9 +12,9 @@ use crate::{
     tree::{set_default, take},
 };
 
-/// See the module. Stored as `v1`.
+/// The Event strategy. Events are stored as core `v1`.
 pub(super) struct Event {
-    /// Whether it is written through `events.k8s.io`, which has more rules than `v1`.
+    /// Whether the request uses `events.k8s.io`, which validates more strictly than `v1`.
     pub(super) is_strict: bool,
 }
 
@@ -33,7 +33,8 @@ const FIELDS: &[Selectable] = &[
 ];
 
 impl Strategy for Event {
-    /// An event is named after its object, and roles have names such as `system:node`.
+    /// Returns the rule for Event names. The core `v1` API allows any valid path segment, because an Event is
+    /// named after its involved object, which may be a role such as `system:node`.
     fn name_rule(&self) -> NameRule {
         if self.is_strict { NameRule::Subdomain } else { NameRule::Path }
     }
@@ -53,7 +54,7 @@ impl Strategy for Event {
 
     fn validate(&self, object: &Value, causes: &mut Vec<Cause>) {
         let (own, about) = (api::meta::namespace(object), text(object, "/involvedObject/namespace"));
-        // Events with an `eventTime` are of the newer kind, which has more rules.
+        // Events with an `eventTime` use the newer format and get additional validation.
         let is_timed = !object["eventTime"].is_null();
         let fits = if about.is_empty() {
             matches!(own, "default" | "" | "kube-system")
@@ -98,7 +99,7 @@ impl Strategy for Event {
         }
     }
 
-    /// In the newer API only the series of an event changes.
+    /// In `events.k8s.io`, only an event's `series` is mutable.
     fn validate_update(&self, old: &Value, new: &Value, causes: &mut Vec<Cause>) {
         if !self.is_strict {
             return;
@@ -128,7 +129,7 @@ fn series(event: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-/// Names of one field in `v1` and in `events.k8s.io/v1`.
+/// Fields that were renamed, as (`v1` name, `events.k8s.io/v1` name).
 const FIELD_NAMES: [(&str, &str); 6] = [
     ("involvedObject", "regarding"),
     ("message", "note"),
@@ -139,21 +140,21 @@ const FIELD_NAMES: [(&str, &str); 6] = [
 ];
 const COUNT: (&str, &str) = ("count", "deprecatedCount");
 
-/// What a selectable field of `events.k8s.io/v1` is called in `v1`, when it has another name there.
+/// Returns the `v1` name of an `events.k8s.io/v1` selectable field, if it differs.
 pub(crate) fn core_field(field: &str) -> Option<String> {
     let (first, rest) = field.split_at(field.find('.').unwrap_or(field.len()));
     let (core, _) = FIELD_NAMES.iter().find(|(_, events)| *events == first)?;
     Some(format!("{core}{rest}"))
 }
 
-/// `v1` to `events.k8s.io/v1`, but for `apiVersion`.
+/// Converts from `v1` to `events.k8s.io/v1`, leaving `apiVersion` unchanged.
 pub(crate) fn to_events(object: &mut Value) {
     for (core, events) in FIELD_NAMES.into_iter().chain([COUNT]) {
         rename(object, core, events);
     }
 }
 
-/// `events.k8s.io/v1` to `v1`, but for `apiVersion`.
+/// Converts from `events.k8s.io/v1` to `v1`, leaving `apiVersion` unchanged.
 pub(crate) fn to_core(object: &mut Value) {
     for (core, events) in FIELD_NAMES.into_iter().chain([COUNT]) {
         rename(object, events, core);

@@ -1,6 +1,7 @@
-//! The pull policy that follows from the reference of an image. The grammar is that of the OCI distribution project.
+//! Derives the default pull policy from an image reference, using the OCI distribution grammar.
 
-/// `Always` for the tag `latest`, which is implied when there is neither tag nor digest. A reference that cannot be parsed has no tag.
+/// Returns the default pull policy: `Always` for the tag `latest`, otherwise `IfNotPresent`. A valid
+/// reference with neither tag nor digest implies `latest`. An invalid reference gets `IfNotPresent`.
 pub(super) fn pull_policy(reference: &str) -> &'static str {
     let (tagged, digest) = reference.split_once('@').map_or((reference, None), |(a, b)| (a, Some(b)));
     let (name, tag) = match tagged.rsplit_once(':') {

@@ -1,6 +1,6 @@
-//! `matchLabelKeys` and `mismatchLabelKeys`: selectors of other pods by the values that the pod's own labels have when it is created.
+//! `matchLabelKeys` and `mismatchLabelKeys`, which select other pods by this pod's label values at creation.
 //!
-//! They become requirements of the label selector beside them, so nobody who reads the pod has to know them.
+//! These keys are merged into the adjacent label selector, so consumers of the pod need not handle them.
 
 use serde_json::{Value, json};
 
@@ -10,7 +10,7 @@ use crate::tree::items_mut;
 const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 
-/// Writes the keys of a new pod into its selectors.
+/// Merges a new pod's label keys into its selectors.
 pub(super) fn apply(spec: &mut Value, labels: &Value) {
     for constraint in items_mut(spec, "/topologySpreadConstraints") {
         merge(constraint, labels);
@@ -27,12 +27,12 @@ pub(super) fn apply(spec: &mut Value, labels: &Value) {
     }
 }
 
-/// A selector that is not there selects nothing, and stays so.
+/// Merges one term's label keys. An absent selector matches nothing and is left absent.
 fn merge(term: &mut Value, labels: &Value) {
     let mut requirements = Vec::new();
     for (field, operator) in [("matchLabelKeys", "In"), ("mismatchLabelKeys", "NotIn")] {
         for key in term.get(field).and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_str) {
-            // Validation comes later and refuses a longer value, which must not be copied thousands of times first.
+            // Validation rejects oversized values later. Avoid copying one thousands of times before that.
             if let Some(value) =
                 labels.get(key).filter(|value| text(value, "").len() <= api::names::LABEL_BYTES_MAX)
             {

@@ -1,4 +1,4 @@
-//! Kinds whose strategy is a handful of lines.
+//! Strategies for kinds that need only a few lines each.
 
 use api::status::Cause;
 use serde_json::{Value, json};
@@ -117,7 +117,8 @@ impl Strategy for DisruptionBudget {
 pub(super) struct ServiceAccount;
 
 impl Strategy for ServiceAccount {
-    /// Its Secrets are in its own namespace, so only their names count.
+    /// Keeps only the `name` of each Secret reference, because the Secrets are in the account's own
+    /// namespace.
     fn defaults(&self, object: &mut Value) {
         for secret in items_mut(object, "/secrets").filter_map(Value::as_object_mut) {
             secret.retain(|field, _| field == "name");
@@ -143,7 +144,7 @@ impl Strategy for IpAddress {
     }
 
     fn validate_update(&self, old: &Value, new: &Value, causes: &mut Vec<Cause>) {
-        // The allocator stores an empty group, which every other write drops.
+        // Compare field by field: the allocator stores an empty `group`, which all other writes omit.
         let is_same = |field: &&str| {
             rules::same(old["spec"]["parentRef"].get(field), new["spec"]["parentRef"].get(field))
         };
@@ -170,7 +171,7 @@ impl Strategy for ApiService {
     }
 
     fn prepare_create(&self, context: Context<'_>, object: &mut Value) {
-        // What this server serves itself is there, and nobody needs to look.
+        // Local APIServices are always available and need no health check.
         if object.pointer("/spec/service").is_none() {
             let local = json!({"type": "Available", "status": "True", "reason": "Local",
                 "message": "Local APIServices are always available", "lastTransitionTime": context.now});

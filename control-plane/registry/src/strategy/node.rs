@@ -1,4 +1,4 @@
-//! Nodes.
+//! Node defaulting and validation.
 
 use api::status::Cause;
 use serde_json::{Value, json};
@@ -9,7 +9,7 @@ use super::{
 };
 use crate::tree::set;
 
-/// See the module.
+/// The Node strategy.
 pub(super) struct Node;
 
 const FIELDS: &[Selectable] = &[Selectable::or("spec.unschedulable", &["spec", "unschedulable"], "false")];
@@ -23,7 +23,8 @@ impl Strategy for Node {
         true
     }
 
-    /// `podCIDR` is the first of `podCIDRs`. Where they differ the older field wins, as upstream, so that no two readers see different ranges.
+    /// Keeps `podCIDR` equal to the first of `podCIDRs`, so that all readers agree. On a mismatch `podCIDR`
+    /// wins, as upstream.
     fn defaults(&self, object: &mut Value) {
         let (single, first) = (object["spec"]["podCIDR"].clone(), object["spec"]["podCIDRs"][0].clone());
         if single.is_null() && !first.is_null() {
@@ -39,7 +40,7 @@ impl Strategy for Node {
     }
 
     fn prepare_status(&self, _: Context<'_>, _: &Value, new: &mut Value) {
-        // A node can allocate what it has unless it says otherwise.
+        // `allocatable` defaults to `capacity`.
         if new.pointer("/status/allocatable").is_none()
             && let Some(capacity) = new.pointer("/status/capacity").cloned()
         {

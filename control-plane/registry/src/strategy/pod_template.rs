@@ -1,11 +1,11 @@
-//! Pod templates that stand by themselves.
+//! Standalone PodTemplate objects.
 
 use api::status::Cause;
 use serde_json::Value;
 
 use super::{Strategy, pod_rules, pod_spec, warnings};
 
-/// See the module.
+/// The PodTemplate strategy.
 pub(super) struct PodTemplate;
 
 impl Strategy for PodTemplate {

@@ -1,6 +1,6 @@
 //! CertificateSigningRequests.
 //!
-//! Requests for certificates. What is asked never changes; what became of it is written through `approval` and `status`.
+//! The spec is immutable. The outcome is written through the `approval` and `status` subresources.
 
 use api::{certificates::SigningRequest as Asked, status::Cause};
 use base64::{Engine, engine::general_purpose::STANDARD};
@@ -12,16 +12,16 @@ use super::{
 };
 use crate::tree::{copy, items_mut, set, set_default};
 
-/// A CertificateSigningRequest.
+/// The CertificateSigningRequest strategy.
 pub(super) struct SigningRequest;
 
 const SIGNER: &[Selectable] = &[Selectable::text("spec.signerName", &["spec", "signerName"])];
-/// A signer that the first version of the API had.
+/// The legacy signer from the first version of the API.
 const LEGACY_SIGNER: &str = "kubernetes.io/legacy-unknown";
 const LIFETIME_MIN_S: i64 = 600;
-/// Conditions that are there or not, but never false.
+/// Condition types whose status must be `True` if present.
 const FINAL: [&str; 3] = ["Approved", "Denied", "Failed"];
-/// Conditions that only `approval` writes.
+/// Condition types that can be set only through the `approval` subresource.
 const DECISIONS: [&str; 2] = ["Approved", "Denied"];
 const USAGES: [&str; 23] = [
     "any",
@@ -59,7 +59,7 @@ impl Strategy for SigningRequest {
     }
 
     fn prepare_create(&self, context: Context<'_>, object: &mut Value) {
-        // Whoever approves or signs goes by what the server knows of them.
+        // Record the authenticated requester, because approvers and signers trust these fields.
         let caller = context.caller;
         for field in ["username", "uid", "groups", "extra"] {
             crate::tree::take(object, &["spec", field]);
@@ -148,7 +148,8 @@ impl Strategy for SigningRequest {
     }
 }
 
-/// A writer of the status sends the decisions along; only their number is compared with what is there.
+/// Restores the stored `Approved` and `Denied` conditions in a status update, provided that their count is
+/// unchanged.
 fn keep_decisions(old: &Value, new: &mut Value) {
     for kind in DECISIONS {
         let is_kind = |condition: &&Value| text(condition, "/type") == kind;
@@ -177,7 +178,7 @@ fn usages(object: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-/// `domain/path`, both of names separated by dots.
+/// Validates a signer name of the form `domain/path`, where both parts are dot-separated labels.
 pub(super) fn signer(path: &str, name: &str, causes: &mut Vec<Cause>) {
     let mut invalid = |value: &str, why: &str| causes.push(Cause::invalid(path, &value.into(), why));
     match (name, name.split_once('/')) {

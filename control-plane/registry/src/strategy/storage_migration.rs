@@ -1,4 +1,4 @@
-//! StorageVersionMigrations: the resource never changes, and neither does an outcome.
+//! StorageVersionMigrations. The target resource and a terminal outcome are immutable.
 
 use api::status::Cause;
 use serde_json::Value;
@@ -9,7 +9,7 @@ use super::{
     rules::{immutable, named, subdomain, text},
 };
 
-/// A StorageVersionMigration.
+/// The StorageVersionMigration strategy.
 pub(super) struct Migration;
 
 impl Strategy for Migration {

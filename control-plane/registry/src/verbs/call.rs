@@ -1,11 +1,11 @@
-//! What every writing verb is given.
+//! The arguments shared by all write verbs.
 
 use api::objects::Target;
 
 use super::{Core, commit::Write, facet::Facet, modify::Modify};
 use crate::{Caller, Resource, WriteOptions, admission::Warnings};
 
-/// Who writes to which object, and with which options.
+/// The caller, target and options of a write.
 #[derive(Clone, Copy)]
 pub(crate) struct Call<'a> {
     pub(crate) core: &'a Core,
@@ -15,12 +15,12 @@ pub(crate) struct Call<'a> {
 }
 
 impl<'a> Call<'a> {
-    /// A change of one facet of the existing object.
+    /// Prepares a modification of one part (facet) of the existing object.
     pub(super) fn modify(self, row: &'a Resource, facet: Facet) -> Modify<'a> {
         Modify { call: self, row, facet }
     }
 
-    /// One attempt to write the whole object.
+    /// Prepares one attempt to write the whole object.
     pub(super) fn write(self, row: &'a Resource, now: &'a str, warnings: &'a Warnings) -> Write<'a> {
         let Self { core, caller, target, options } = self;
         Write {

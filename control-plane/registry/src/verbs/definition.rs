@@ -1,7 +1,7 @@
 //! Prevents a write from pruning fields with an outdated schema (invariant C3).
 //!
-//! Each server compiles CustomResourceDefinitions in the background, so another server may already accept a new field. Reads never
-//! prune, and need no such check.
+//! Each server compiles CustomResourceDefinitions in the background, so another server may already accept a
+//! new field. Reads never prune, and need no such check.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use super::Core;
 use crate::{Resource, limits, storage};
 
 impl Core {
-    /// The row with which to decode a write. Waits for a definition that is being compiled.
+    /// Returns the resource to decode a write with, waiting if its CRD is being compiled.
     pub(super) async fn row_for_write(&self, scope: &Scope) -> Result<Arc<Resource>, Status> {
         let row = self.row(scope)?;
         if !row.is_custom() {
@@ -20,14 +20,16 @@ impl Core {
         }
         let name = row.group_resource().to_string();
         if self.options.converters.contains_key(&name) {
-            // The clients of an embedding service use a new field as soon as one upgraded server has started.
+            // Clients of an embedding application may use a new field as soon as any upgraded server has
+            // started.
             Box::pin(self.storage.catch_up()).await?;
         }
         Box::pin(self.definition_compiled(&name, &row)).await?;
         self.row(scope)
     }
 
-    /// Fails with a retryable status if an object of this revision may have been written with a newer schema than that of `row`.
+    /// Fails with a retryable status if an object of this revision may have been written with a newer schema
+    /// than that of `row`.
     pub(super) async fn check_schema_covers(
         &self,
         scope: &Scope,
@@ -45,7 +47,7 @@ impl Core {
         Err(Status::too_many_requests(format!("the definition of {name} changed during the request"), 1))
     }
 
-    /// Waits until the catalog reflects the cached revision of one definition.
+    /// Waits until the catalog reflects the cached revision of the named CRD.
     async fn definition_compiled(&self, name: &str, row: &Resource) -> Result<(), Status> {
         let Some(cache) = self.cache_of("apiextensions.k8s.io", "v1", "customresourcedefinitions") else {
             return Ok(());
@@ -53,7 +55,8 @@ impl Core {
         cache.wait_filled(limits::CACHE_FILL_MAX).await?;
         let Some(definition) = cache.checked(cache.get("", name))? else { return Ok(()) };
         let (revision, reached) = (definition.revision, *self.followed.borrow());
-        // A change of the status or metadata may be queued behind many other definitions, and does not affect the schema.
+        // Do not wait for a status or metadata change. It does not affect the schema and may be queued behind
+        // many other CRDs.
         if reached >= revision || is_compiled_from(row, &definition.tree()?) {
             return Ok(());
         }

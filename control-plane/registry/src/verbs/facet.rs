@@ -1,4 +1,4 @@
-//! What part of an object a request reads and writes: all of it, or what a subresource stands for.
+//! Facets: the part of an object that a request reads and writes, as determined by its subresource.
 
 use api::{GroupVersionKind, Status, pointer::Pointer as _, status::Cause};
 use serde_json::Value;
@@ -11,18 +11,18 @@ use crate::{
     tree::{copy, items_mut, set, take},
 };
 
-/// Metadata by which a body says which object it means.
+/// Metadata fields in a request body that act as preconditions.
 const CLAIMS: [&str; 2] = ["uid", "resourceVersion"];
-/// Metadata that a writer of the status may change.
+/// Metadata fields that a status update may change.
 const WRITTEN_WITH_STATUS: [&str; 5] =
     ["labels", "annotations", "finalizers", "ownerReferences", "managedFields"];
 
-/// A part of an object.
+/// The part of an object that a request reads and writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Facet {
-    /// Everything but what `status` owns.
+    /// Everything except the status, if that is a subresource.
     Main,
-    /// The status, and of the metadata labels, annotations and finalizers.
+    /// The status, plus metadata such as labels, annotations and finalizers.
     Status,
     /// The number of replicas, as a `Scale`.
     Scale,
@@ -37,7 +37,7 @@ pub(crate) enum Facet {
 }
 
 impl Facet {
-    /// The facet behind a subresource that can be read and updated.
+    /// Returns the facet for a subresource. Fails if it does not support get and update.
     pub(crate) fn of(row: &Resource, subresource: &str) -> Result<Self, Status> {
         if subresource.is_empty() {
             return Ok(Self::Main);
@@ -56,32 +56,33 @@ impl Facet {
         }
     }
 
-    /// The kind of the bodies.
+    /// Returns the kind of the request and response bodies.
     pub(super) fn kind(self, row: &Resource) -> GroupVersionKind {
         if self == Self::Scale { GroupVersionKind::new("autoscaling", "v1", "Scale") } else { row.gvk() }
     }
 
-    /// The type of the bodies.
+    /// Returns the schema of the request and response bodies.
     pub(super) fn schema(self, row: &Resource) -> Option<Schema> {
         if self == Self::Scale { Schema::builtin(&self.kind(row)) } else { row.schema.clone() }
     }
 
-    /// What a reader of the facet sees. `object` is in its served version.
+    /// Returns the facet's representation of `object`, which must be in its served version.
     pub(super) fn view(self, row: &Resource, object: Value) -> Value {
         if self == Self::Scale { scale::of(row, &object) } else { object }
     }
 
-    /// Makes a checked body what [`Self::merge`] takes.
+    /// Converts a checked body to the form that [`Self::merge`] expects.
     pub(super) fn to_stored(self, row: &Resource, body: &mut Value) {
         match self {
             Self::Scale => {}
-            // The status of a custom resource is judged with its defaults: readers see them, and a rule must not be passed by leaving a field out.
+            // Apply defaults to a custom resource's status before validation. Readers see the defaults, and
+            // omitting a field must not bypass a rule.
             _ if self == Self::Main || row.is_custom() => decode::to_stored(row, body),
             _ => conversion::to_stored(row, body),
         }
     }
 
-    /// `old` with what a writer of the facet may change taken from `body`. Both are in their stored version.
+    /// Returns `old` with this facet's fields replaced from `body`. Both are in their storage version.
     pub(super) fn merge(self, row: &Resource, old: &Value, body: Value) -> Result<Value, Status> {
         match self {
             Self::Main => {
@@ -100,8 +101,8 @@ impl Facet {
         }
     }
 
-    /// Like [`Self::merge`], for what a patch has made of the whole object: metadata that is missing there was removed. That is how a
-    /// cloud-controller-manager takes the last finalizer off a Service.
+    /// Like [`Self::merge`], for the result of a patch, in which missing metadata counts as removed. A
+    /// cloud-controller-manager relies on this to remove a Service's last finalizer.
     pub(super) fn merge_patched(self, row: &Resource, old: &Value, patched: Value) -> Result<Value, Status> {
         let writes_metadata = matches!(self, Self::Status | Self::Finalize | Self::Approval);
         let is_removed = |field: &&str| {
@@ -119,7 +120,8 @@ impl Facet {
     }
 }
 
-/// What the body claims about the object, so that it is checked.
+/// Copies `paths` from the body, along with its UID and resource version so that they are checked as
+/// preconditions.
 pub(super) fn with_claims(old: &Value, body: &Value, paths: &[&[&str]]) -> Value {
     let mut new = old.clone();
     for path in paths {
@@ -129,7 +131,7 @@ pub(super) fn with_claims(old: &Value, body: &Value, paths: &[&[&str]]) -> Value
     new
 }
 
-/// The commonest write. Neither the old status nor the new one is copied.
+/// Replaces the status. This is the most common write, so it clones neither the old status nor the new one.
 fn with_status(old: &Value, mut body: Value) -> Value {
     let kept = entries(Some(old)).filter(|(key, _)| *key != "status");
     let mut new = Value::Object(kept.map(|(key, value)| (key.clone(), value.clone())).collect());
@@ -147,7 +149,8 @@ fn with_metadata(old: &Value, body: &Value, paths: &[&[&str]]) -> Value {
     new
 }
 
-/// Copies fields of the metadata. A writer of a subresource that leaves one out does not mean to remove it.
+/// Copies the metadata fields present in `body`. In a subresource update, omitting a field does not remove
+/// it.
 fn copy_given(body: &Value, new: &mut Value, fields: &[&str]) {
     for &field in fields.iter().filter(|field| body["metadata"].get(**field).is_some()) {
         copy(body, new, &["metadata", field]);
@@ -176,7 +179,7 @@ fn resized(old: &Value, body: &Value) -> Value {
     for list in ["/spec/containers", "/spec/initContainers"] {
         let names = |pod: &Value| items(pod.at(list)).map(|c| c.get("name").cloned()).collect::<Vec<_>>();
         if names(old) != names(body) {
-            // Validation refuses it.
+            // Copy the mismatched list so that validation rejects it.
             copy(body, &mut new, &["spec", list.trim_start_matches("/spec/")]);
             continue;
         }

@@ -1,12 +1,12 @@
-//! The nodes of a large cluster renew hundreds of Leases a second. One by one, each renewal would have a Raft append, an fsync and a
-//! message to the watchers of its own. So they wait for the next tick of one clock, and share these.
+//! Heartbeat batching. The nodes of a large cluster renew hundreds of Leases per second. Aligning renewals to
+//! a common tick lets them share a Raft append, an fsync and a watch message.
 
 use api::identity;
 
 use super::Core;
 use crate::{Resource, contract::Caller, limits};
 
-/// Waits for the tick if this is a heartbeat in a large cluster.
+/// In a large cluster, delays a node heartbeat until the next batching tick.
 pub(super) async fn gather(core: &Core, caller: &Caller, row: &Resource) {
     let is_heartbeat = row.plural == "leases"
         && row.group == "coordination.k8s.io"

@@ -1,4 +1,4 @@
-//! The verbs, each written once for every kind.
+//! The API verbs, each implemented once for all kinds.
 
 mod attempts;
 mod binding;

@@ -1,7 +1,7 @@
 //! The first registration of a node that has joined with a token.
 //!
-//! The approver of its certificate has reserved its name with an empty Node. A kubelet sends its taints and labels only in the request that
-//! creates its Node, so that request takes the reservation over instead of failing.
+//! The CSR approver reserves the node's name with an empty Node. A kubelet sends its taints and labels only
+//! when it creates its Node, so that request takes over the reservation instead of failing.
 
 use api::{Reason, Status, identity::RESERVED, meta, objects::Target};
 use serde_json::{Value, json};
@@ -15,7 +15,8 @@ use crate::{
     tree::{copy, set},
 };
 
-/// Merges `node`, which could not be created because it `exists`, into the Node of its name if that is a reservation.
+/// Merges `node` into the existing Node if that is a reservation. Otherwise returns `exists`, the error from
+/// the failed create.
 pub(super) async fn take_over(call: Call<'_>, node: &Value, exists: Status) -> Result<Written, Status> {
     let target = Target { name: meta::name(node).to_owned(), ..call.target.clone() };
     for _ in 0..limits::REGISTRATION_ATTEMPTS_MAX {
@@ -25,7 +26,7 @@ pub(super) async fn take_over(call: Call<'_>, node: &Value, exists: Status) -> R
             return Err(exists);
         }
         match patch(Call { target: &target, ..call }, PatchBody::Merge(changes(&stored, node))).await {
-            // The node lifecycle controller has changed the taints meanwhile.
+            // The node lifecycle controller changed the taints concurrently.
             Err(status) if status.is(Reason::Conflict) => continue,
             written => written?,
         };
@@ -38,7 +39,7 @@ pub(super) async fn take_over(call: Call<'_>, node: &Value, exists: Status) -> R
     Err(Status::unavailable("the Node that reserves this name keeps changing"))
 }
 
-/// The merge patch that adds what the node says about itself. Taints that the reservation has stay as they are.
+/// Builds the merge patch that adds the node's own fields. The reservation's taints are preserved.
 fn changes(reservation: &Value, node: &Value) -> Value {
     let mut changes =
         json!({"metadata": {"resourceVersion": meta::resource_version(reservation)}, "spec": {}});

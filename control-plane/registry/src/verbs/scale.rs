@@ -1,4 +1,4 @@
-//! The subresource `scale`: any resource that runs replicas, seen as a `Scale` of autoscaling/v1.
+//! The `scale` subresource, which presents any replicated resource as an autoscaling/v1 `Scale`.
 
 use api::{Status, selector::terms, status::Cause};
 use serde_json::{Value, json};
@@ -10,7 +10,7 @@ use crate::{
     tree::{set, take},
 };
 
-/// Where an object has its number of replicas, by the resource's own paths.
+/// Reads a replica count at the custom resource's scale path, or at the `builtin` pointer.
 fn count<'a>(
     row: &Resource,
     object: &'a Value,
@@ -23,7 +23,7 @@ fn count<'a>(
     }
 }
 
-/// An object as a `Scale`.
+/// Converts an object to a `Scale`.
 pub(super) fn of(row: &Resource, object: &Value) -> Value {
     let mut metadata = json!({});
     for field in ["name", "namespace", "uid", "resourceVersion", "creationTimestamp"] {
@@ -40,7 +40,7 @@ pub(super) fn of(row: &Resource, object: &Value) -> Value {
     let selector = match &row.scale {
         None => selector_text(object.pointer("/spec/selector").unwrap_or(&Value::Null)),
         Some(paths) if paths.selector.is_empty() => String::new(),
-        // A custom resource keeps it as text.
+        // A custom resource stores its selector as a string.
         Some(paths) => {
             let found = paths.selector.iter().try_fold(object, |at, key| at.get(key));
             found.and_then(Value::as_str).unwrap_or_default().to_owned()
@@ -58,7 +58,7 @@ fn selector_text(selector: &Value) -> String {
     if plain { terms(&json!({"matchLabels": selector})) } else { terms(selector) }.join(",")
 }
 
-/// `old` with the number of replicas that a `Scale` asks for.
+/// Returns `old` with the replica count from a `Scale`.
 pub(super) fn scaled(row: &Resource, old: &Value, body: &Value) -> Result<Value, Status> {
     let replicas = body.pointer("/spec/replicas").cloned().unwrap_or(json!(0));
     if replicas.as_i64().is_none_or(|n| n < 0) {

@@ -1,5 +1,5 @@
-//! Leases of the store for objects that disappear by themselves. Many objects share one, as upstream has it:
-//! granting one for each event would double the writes.
+//! Store leases for objects with a TTL. As upstream, many objects share a lease, because one lease per Event
+//! would double the writes.
 
 use std::time::Duration;
 
@@ -9,9 +9,10 @@ use tokio::{sync::Mutex, time::Instant};
 
 use crate::storage::Storage;
 
-/// How long a lease is given to new objects. Its time to live is longer by this, so nothing goes too early.
+/// How long a lease is reused for new objects. Its TTL is extended by this amount, so that no object expires
+/// early.
 const SHARED_FOR: Duration = Duration::from_secs(60);
-/// Objects that share one lease; its expiry deletes them in one transaction.
+/// Maximum objects per lease. Its expiry deletes them all in one transaction.
 const SHARED_BY_MAX: usize = 1_000;
 
 #[derive(Default)]
@@ -27,7 +28,7 @@ struct Current {
 }
 
 impl Leases {
-    /// A lease under which an object lives at least `ttl_s` more seconds.
+    /// Returns a lease that lasts at least `ttl_s` more seconds.
     pub(super) async fn lease(&self, storage: &Storage, ttl_s: i64) -> Result<i64, Status> {
         let mut current = self.current.lock().await;
         if let Some(lease) = current.as_mut()

@@ -21,7 +21,7 @@ pub(crate) async fn update(call: Call<'_>, mut body: Value) -> Result<Written, S
     let unconditional = matches!(meta::resource_version(&body), "" | "0");
     facet.to_stored(&row, &mut body);
     if facet == Facet::Status {
-        // The spec is ignored, so attempts need not copy it.
+        // The spec is ignored, so drop it to avoid copying it on each attempt.
         take(&mut body, &["spec"]);
     }
     let modify = call.modify(&row, facet);
@@ -48,7 +48,7 @@ pub(crate) async fn update(call: Call<'_>, mut body: Value) -> Result<Written, S
             break;
         }
         match create_object(call, &row, body.clone(), warnings.clone(), false).await {
-            // Somebody was faster, so this is an update of their object.
+            // The object was created concurrently, so retry as an update.
             Err(status) if status.is(Reason::AlreadyExists) => {}
             created => return created,
         }

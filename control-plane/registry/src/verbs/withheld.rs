@@ -1,7 +1,9 @@
-//! The old values that no list or watch returns (invariant C9): purged values, and the objects of an earlier namespace of the same name.
+//! The old values that no list or watch returns (invariant C9): purged values, and the objects of an earlier
+//! namespace of the same name.
 //!
-//! Such a request fails with 410, as if the revision had been compacted. Omitting the values instead would make clients miss deletions.
-//! Requests across all namespaces take cluster-wide permissions, so they may read earlier namespaces.
+//! A request for such values fails with 410, as if the revision had been compacted. Omitting the values
+//! instead would make clients miss deletions. Requests across all namespaces require cluster-wide
+//! permissions, so they may read earlier namespaces.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -43,7 +45,7 @@ pub(super) async fn in_replay(
         Some(name) if row.group.is_empty() && row.plural == "namespaces" => name,
         _ => selection.namespace.as_str(),
     };
-    // Changes that the selectors exclude count too, or the outcome would reveal names and labels.
+    // Include changes that the selectors exclude. Otherwise the result would leak names and labels.
     if let Some(created) = created_after(core, namespace, revision).await?
         && (replay.front().is_some_and(|first| first.revision < created)
             || cache.has_changes(namespace, revision, created))
@@ -62,7 +64,8 @@ pub(super) async fn in_replay(
 
 /// The revision at which a namespace was created, if that is later than `revision`.
 async fn created_after(core: &Core, namespace: &str, revision: i64) -> Result<Option<i64>, Status> {
-    // The cache is at least as new as the role bindings that authorized the request, and spares nearly all requests the read.
+    // Check the namespace cache first, which avoids a store read in nearly all cases. This is safe because
+    // the cache is at least as new as the role bindings that authorized the request.
     if namespace.is_empty()
         || core.cached("", "namespaces", "", namespace).is_some_and(|cached| cached.revision <= revision)
     {

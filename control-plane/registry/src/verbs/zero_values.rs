@@ -1,10 +1,11 @@
-//! The fields for which Go writes a zero value when they are unset: structs and quantities that are not pointers, and scalars without
-//! `omitempty`. For kube-apiserver and its clients, such a field is the same whether it is absent or zero.
+//! The fields for which Go writes a zero value when they are unset: structs and quantities that are not
+//! pointers, and scalars without `omitempty`. For kube-apiserver and its clients, such a field is the same
+//! whether it is absent or zero.
 
 use api::schema::{Field, Shape, Table, TypeId};
 use serde_json::{Map, Value};
 
-/// Gives a new object the zero value of its status, unless it has a status.
+/// Sets a new object's status to its zero value if it is absent.
 pub(super) fn add_status(table: &Table, ty: TypeId, object: &mut Value) {
     if object.get("status").is_none()
         && let Some(status) = table.field(ty, "status").and_then(|field| zero(table, field))
@@ -13,11 +14,12 @@ pub(super) fn add_status(table: &Table, ty: TypeId, object: &mut Value) {
     }
 }
 
-/// Undoes the changes from absent to zero and back.
+/// Reverts field changes that only switch between absent and the zero value.
 ///
-/// A Go client that reads an object and writes it back adds zero values, such as `divisor: "0"` in a `resourceFieldRef`. Taken for a
-/// change, that would fail the update of a pod and roll out a Deployment. Storing the zero values from the start is not an option:
-/// the templates of new ReplicaSets would differ from those of existing Deployments.
+/// A Go client that reads an object and writes it back adds zero values, such as `divisor: "0"` in a
+/// `resourceFieldRef`. Treating these as changes would fail pod updates and trigger Deployment rollouts.
+/// Always storing the zero values does not work either: the templates of new ReplicaSets would differ from
+/// those of existing Deployments.
 pub(super) fn align(table: &Table, ty: TypeId, old: &Value, new: &mut Value) {
     if *old == *new {
         return;

@@ -1,4 +1,4 @@
-//! A registry that emulates the version before its own, and then stops doing so.
+//! Emulating the previous Kubernetes version, and then finalizing the upgrade.
 
 use std::sync::{
     Arc,
@@ -36,7 +36,7 @@ async fn resources_and_fields_of_the_new_version_wait_for_it_and_need_no_restart
     assert!(world.registry.get(&service, "").await.unwrap_err().is(Reason::NotFound));
 
     is_finalized.store(true, Ordering::Relaxed);
-    // This is what a transport does before it says that a resource does not exist.
+    // The transport layer calls this before it reports that a resource does not exist.
     world.registry.definitions_current().await.unwrap();
     world.create_at(&rules, rule).await.unwrap();
     assert_eq!(world.create("pods", pod).await.unwrap()["spec"]["volumes"][0]["emptyDir"]["mode"], 0o700);

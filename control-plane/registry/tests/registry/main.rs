@@ -1,4 +1,4 @@
-//! The registry on a store in memory, through its public interface: what clients of the API rely on.
+//! Tests the registry's client-visible behavior through its public API, using an in-memory store.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on stops")]
 

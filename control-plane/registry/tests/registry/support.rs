@@ -1,4 +1,4 @@
-//! A registry with a namespace, and short ways to use it.
+//! Test fixture: a registry with a namespace, and helpers for calling it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -39,7 +39,7 @@ pub async fn with_options(options: Options) -> World {
     world
 }
 
-/// With namespace `d` and its default service account.
+/// Starts a registry with the namespace `d` and its default service account.
 pub async fn world() -> World {
     let world = bare().await;
     world.populate().await;

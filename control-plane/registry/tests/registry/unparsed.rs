@@ -11,7 +11,8 @@ use serde_json::{Value, json};
 
 use crate::support::{World, as_node, at, deployment, pod, with_options, world};
 
-/// Refuses a pod that it sees without containers. With `true`, it also makes writes parse `managedFields`.
+/// An admission plugin that rejects pods whose containers were left unparsed. If the flag is `true`, it also
+/// forces writes to parse `managedFields`.
 struct Inspector(bool);
 
 #[async_trait::async_trait]

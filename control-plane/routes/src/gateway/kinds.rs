@@ -1,4 +1,4 @@
-//! The kinds of `gateway.networking.k8s.io/v1`, as far as they are read here. Statuses are written as patches.
+//! The `gateway.networking.k8s.io/v1` kinds, with only the fields used here. Statuses are written as patches.
 
 use std::collections::BTreeMap;
 
@@ -9,10 +9,10 @@ use k8s_openapi::{
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// The group.
+/// The Gateway API group.
 pub const GROUP: &str = "gateway.networking.k8s.io";
 
-/// Kinds whose status is kept as it came.
+/// A kind whose status is stored as raw JSON.
 pub trait WithStatus {
     /// The status.
     fn status(&self) -> &Value;
@@ -24,11 +24,11 @@ macro_rules! kind {
         #[derive(Clone, Debug, Default, Deserialize, Serialize)]
         #[serde(default)]
         pub struct $name {
-            /// Its metadata.
+            /// Standard object metadata.
             pub metadata: ObjectMeta,
-            /// What is wanted.
+            /// The desired state.
             pub spec: $spec,
-            /// What was found.
+            /// The observed state.
             pub status: Value,
         }
 
@@ -62,43 +62,43 @@ macro_rules! kind {
 }
 
 kind!(
-    /// Who serves Gateways.
+    /// A class of Gateways, implemented by one controller.
     GatewayClass, ClassSpec, "v1", "gatewayclasses", ClusterResourceScope
 );
 kind!(
-    /// Ports and hosts that routes can use.
+    /// A set of listeners that routes can attach to.
     Gateway, GatewaySpec, "v1", "gateways", NamespaceResourceScope
 );
 kind!(
-    /// Where HTTP requests go.
+    /// Routes HTTP requests.
     HTTPRoute, RouteSpec, "v1", "httproutes", NamespaceResourceScope
 );
 kind!(
-    /// Where gRPC requests go.
+    /// Routes gRPC requests.
     GRPCRoute, RouteSpec, "v1", "grpcroutes", NamespaceResourceScope
 );
 kind!(
-    /// Where connections of TLS go, by their server name.
+    /// Routes TLS connections by SNI.
     TLSRoute, RouteSpec, "v1", "tlsroutes", NamespaceResourceScope
 );
 kind!(
-    /// Where connections of TCP go.
+    /// Routes TCP connections.
     TCPRoute, RouteSpec, "v1", "tcproutes", NamespaceResourceScope
 );
 kind!(
-    /// Where datagrams of UDP go.
+    /// Routes UDP datagrams.
     UDPRoute, RouteSpec, "v1", "udproutes", NamespaceResourceScope
 );
 kind!(
-    /// More listeners for a Gateway.
+    /// Additional listeners for a Gateway.
     ListenerSet, ListenerSetSpec, "v1", "listenersets", NamespaceResourceScope
 );
 kind!(
-    /// Says that the pods of a Service are spoken to by TLS.
+    /// Configures TLS for connections to a Service's endpoints.
     BackendTLSPolicy, BackendTlsSpec, "v1", "backendtlspolicies", NamespaceResourceScope
 );
 kind!(
-    /// Lets objects of other namespaces name those of this one.
+    /// Allows references from other namespaces to objects in this one.
     ReferenceGrant, GrantSpec, "v1", "referencegrants", NamespaceResourceScope
 );
 
@@ -106,9 +106,9 @@ kind!(
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct ClassSpec {
-    /// Who serves its Gateways.
+    /// The controller that implements this class.
     pub controller_name: String,
-    /// Settings for the controller. Ours takes none.
+    /// Controller parameters. The built-in controller accepts none.
     pub parameters_ref: Value,
 }
 
@@ -116,17 +116,18 @@ pub struct ClassSpec {
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct GatewaySpec {
-    /// Its class.
+    /// The name of the GatewayClass.
     pub gateway_class_name: String,
-    /// Its ports.
+    /// The Gateway's listeners.
     pub listeners: Vec<Listener>,
-    /// Addresses that it asks for, each with `type` and `value`.
+    /// The requested addresses, each with `type` and `value`.
     pub addresses: Vec<Value>,
-    /// May have a `parametersRef`.
+    /// Infrastructure settings: `labels`, `annotations` and `parametersRef`.
     pub infrastructure: Value,
-    /// Which ListenerSets may add to it; none when missing.
+    /// The ListenerSets that may attach. Defaults to none.
     pub allowed_listeners: AllowedRoutes,
-    /// Has `frontend`, for the certificates of clients, and `backend`, for its own as a client.
+    /// TLS settings. `frontend` validates client certificates, and `backend` sets the Gateway's own client
+    /// certificate.
     pub tls: Value,
 }
 
@@ -134,9 +135,9 @@ pub struct GatewaySpec {
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct ListenerSetSpec {
-    /// Its Gateway.
+    /// The parent Gateway.
     pub parent_ref: ParentRef,
-    /// Its ports.
+    /// The listeners to add.
     pub listeners: Vec<Listener>,
 }
 
@@ -144,37 +145,38 @@ pub struct ListenerSetSpec {
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct BackendTlsSpec {
-    /// Services of its namespace; `sectionName` names one port.
+    /// The target Services in the policy's namespace. `sectionName` selects one port.
     pub target_refs: Vec<ParentRef>,
-    /// Has `hostname`, `subjectAltNames`, and `caCertificateRefs` or `wellKnownCACertificates`.
+    /// Certificate validation: `hostname`, `subjectAltNames`, and `caCertificateRefs` or
+    /// `wellKnownCACertificates`.
     pub validation: Value,
 }
 
-/// A port with a host.
+/// A port, protocol and hostname on which a Gateway accepts traffic.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Listener {
-    /// Tells it from others of the Gateway.
+    /// The listener's name, unique within the Gateway.
     pub name: String,
-    /// For which hosts; all when empty.
+    /// The hostname to match. Matches all hosts if unset.
     pub hostname: Option<String>,
-    /// Its number.
+    /// The port number.
     pub port: i32,
-    /// `HTTP`, `HTTPS` and others.
+    /// `HTTP`, `HTTPS`, `TLS`, `TCP` or `UDP`.
     pub protocol: String,
-    /// Its certificates.
+    /// The TLS mode and certificates.
     pub tls: Option<ListenerTls>,
-    /// Who may use it.
+    /// The routes that may attach.
     pub allowed_routes: AllowedRoutes,
 }
 
-/// How a listener speaks TLS.
+/// A listener's TLS settings.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct ListenerTls {
     /// `Terminate` or `Passthrough`.
     pub mode: Option<String>,
-    /// Secrets.
+    /// References to the certificate Secrets.
     pub certificate_refs: Vec<ObjectRef>,
 }
 
@@ -182,71 +184,71 @@ pub struct ListenerTls {
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub struct AllowedRoutes {
-    /// Where they are.
+    /// The allowed namespaces.
     pub namespaces: AllowedNamespaces,
-    /// Their kinds; all that fit when empty.
+    /// The allowed kinds. Empty allows all kinds that the protocol supports.
     pub kinds: Vec<RouteKind>,
 }
 
-/// Namespaces of routes.
+/// Selects the namespaces from which routes may attach.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub struct AllowedNamespaces {
-    /// `Same`, `All` or `Selector`; the first when missing.
+    /// `Same` (the default), `All` or `Selector`.
     pub from: Option<String>,
-    /// For the last.
+    /// The namespace selector, if `from` is `Selector`.
     pub selector: Option<LabelSelector>,
 }
 
-/// A kind of routes.
+/// The group and kind of a route.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub struct RouteKind {
-    /// Ours when missing.
+    /// The API group. Defaults to the Gateway API group.
     pub group: Option<String>,
     /// The kind.
     pub kind: String,
 }
 
-/// A reference to an object; to a Service, with its port and share.
+/// An object reference. A backend reference also has a port, weight and filters.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub struct ObjectRef {
-    /// The group; that of Services and Secrets when missing.
+    /// The API group. Defaults to the core group.
     pub group: Option<String>,
     /// The kind.
     pub kind: Option<String>,
-    /// The namespace; that of who refers when missing.
+    /// The namespace. Defaults to that of the referencing object.
     pub namespace: Option<String>,
     /// The name.
     pub name: String,
     /// The port, if the reference is to a Service.
     pub port: Option<i32>,
-    /// Its share of the requests.
+    /// The backend's relative weight.
     pub weight: Option<u32>,
-    /// Changes on the way to it.
+    /// Filters for the requests sent to this backend.
     pub filters: Vec<Value>,
 }
 
-/// What a route wants to be attached to.
+/// A reference to the parent that a route attaches to.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct ParentRef {
-    /// Ours when missing.
+    /// The API group. Defaults to the Gateway API group.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub group: Option<String>,
-    /// `Gateway` when missing.
+    /// The kind. Defaults to `Gateway`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kind: Option<String>,
-    /// The route's own when missing.
+    /// The namespace. Defaults to that of the route.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
     /// The name.
     pub name: String,
-    /// One listener.
+    /// Selects one listener by name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub section_name: Option<String>,
-    /// Listeners of one port.
+    /// Selects the listeners on this port.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub port: Option<i32>,
 }
@@ -255,45 +257,45 @@ pub struct ParentRef {
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct RouteSpec {
-    /// Where it is attached.
+    /// The parents to attach to.
     pub parent_refs: Vec<ParentRef>,
-    /// For which hosts; all of its listeners when empty.
+    /// The hostnames to match. Empty matches all hosts of the listeners.
     pub hostnames: Vec<String>,
-    /// Where requests go.
+    /// The routing rules.
     pub rules: Vec<RouteRule>,
 }
 
-/// Some requests of a route.
+/// One rule of a route.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct RouteRule {
-    /// Which; any of these.
+    /// The rule applies if any of these match.
     pub matches: Vec<Match>,
-    /// What happens to them.
+    /// The filters for matching requests.
     pub filters: Vec<Value>,
-    /// Where they go.
+    /// The backends for matching requests.
     pub backend_refs: Vec<ObjectRef>,
-    /// Times they may take.
+    /// The `request` and `backendRequest` timeouts.
     pub timeouts: BTreeMap<String, String>,
-    /// When they are sent again. Only the experimental channel has it.
+    /// The retry policy. Available only in the experimental channel.
     pub retry: Value,
 }
 
-/// What must hold for a request.
+/// Conditions that must all match a request.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Match {
-    /// Its path, of HTTP.
+    /// The path match, for HTTPRoutes.
     pub path: Option<ValueMatch>,
-    /// Its headers.
+    /// The header matches.
     pub headers: Vec<ValueMatch>,
-    /// Parameters of its query.
+    /// The query parameter matches.
     pub query_params: Vec<ValueMatch>,
-    /// Its method: a word of HTTP, or service and method of gRPC.
+    /// An HTTP method, or a gRPC service and method.
     pub method: Value,
 }
 
-/// What a text must be.
+/// A match on a path, header or query parameter.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub struct ValueMatch {
@@ -302,7 +304,7 @@ pub struct ValueMatch {
     pub kind: Option<String>,
     /// The name of the header or query parameter.
     pub name: String,
-    /// The text.
+    /// The value or pattern to match.
     pub value: String,
 }
 
@@ -310,32 +312,32 @@ pub struct ValueMatch {
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub struct GrantSpec {
-    /// Who may refer.
+    /// The allowed sources of references.
     pub from: Vec<GrantFrom>,
-    /// To what.
+    /// The allowed targets of references.
     pub to: Vec<GrantTo>,
 }
 
-/// Objects that may refer.
+/// The objects that a grant allows references from.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub struct GrantFrom {
-    /// Their group.
+    /// The API group of the referencing objects.
     pub group: String,
-    /// Their kind.
+    /// The kind of the referencing objects.
     pub kind: String,
-    /// Their namespace.
+    /// The namespace of the referencing objects.
     pub namespace: String,
 }
 
-/// Objects that may be referred to.
+/// The objects that a grant allows references to.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub struct GrantTo {
-    /// Their group.
+    /// The API group of the referenced objects.
     pub group: String,
-    /// Their kind.
+    /// The kind of the referenced objects.
     pub kind: String,
-    /// One of them; all when missing.
+    /// Restricts the grant to one object, if set.
     pub name: Option<String>,
 }

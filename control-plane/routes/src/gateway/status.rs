@@ -1,11 +1,11 @@
-//! What is said about the objects of the Gateway API. A controller writes it.
+//! The computed statuses of Gateway API objects, which a controller writes.
 
 use std::collections::BTreeMap;
 
 use super::{Placement, kinds::ParentRef};
 use crate::{Key, Owner};
 
-/// The specification's names for what is served, in alphabetical order, as the status of a GatewayClass wants them.
+/// The supported features, sorted by name as the GatewayClass status requires.
 const FEATURES: &[&str] = &[
     "BackendTLSPolicy",
     "BackendTLSPolicySANValidation",
@@ -56,45 +56,45 @@ const FEATURES: &[&str] = &[
     "UDPRoute",
 ];
 
-/// What can be used with the kinds of a channel. Those of the standard one have no field for retries.
+/// Returns the features supported with a release channel. The standard channel's CRDs have no retry field.
 pub fn features(is_experimental: bool) -> impl Iterator<Item = &'static str> {
     FEATURES.iter().copied().filter(move |name| is_experimental || !name.starts_with("HTTPRouteRetry"))
 }
 
-/// All that a controller writes.
+/// The statuses of all planned objects.
 #[derive(Debug, Default)]
 pub struct Statuses {
-    /// By Gateway or ListenerSet.
+    /// The status of each Gateway and ListenerSet.
     pub summaries: BTreeMap<Owner, Summary>,
-    /// By Gateway, unless it is refused as a whole.
+    /// The placement of each Gateway that was not rejected.
     pub placements: BTreeMap<Key, Placement>,
-    /// By route.
+    /// The parent statuses of each route.
     pub routes: BTreeMap<Owner, Vec<ParentStatus>>,
-    /// By BackendTLSPolicy: one entry for each Gateway that leads to its Services.
+    /// The ancestor statuses of each BackendTLSPolicy, one per Gateway that routes to its Services.
     pub policies: BTreeMap<Key, Vec<ParentStatus>>,
 }
 
-/// What is said about a Gateway or a ListenerSet.
+/// The status of a Gateway or ListenerSet.
 #[derive(Clone, Debug, Default)]
 pub struct Summary {
-    /// About the whole.
+    /// The object's conditions.
     pub conditions: Vec<Condition>,
-    /// About each listener.
+    /// The status of each listener.
     pub listeners: Vec<ListenerStatus>,
     /// How many ListenerSets a Gateway has accepted.
     pub attached_sets: usize,
 }
 
-/// What is said about a listener.
+/// The status of a listener.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListenerStatus {
-    /// Its name.
+    /// The listener's name.
     pub name: String,
-    /// Kinds of routes it takes.
+    /// The supported route kinds.
     pub kinds: Vec<&'static str>,
-    /// How many have it.
+    /// The number of attached routes.
     pub attached: usize,
-    /// About it.
+    /// The listener's conditions.
     pub conditions: Vec<Condition>,
 }
 
@@ -104,45 +104,45 @@ impl ListenerStatus {
     }
 }
 
-/// What is said about the attachment of a route or a policy.
+/// The status of a route or policy with respect to one parent.
 #[derive(Clone, Debug)]
 pub struct ParentStatus {
-    /// Which.
+    /// The parent or ancestor.
     pub parent: ParentRef,
-    /// About it.
+    /// The conditions for this parent.
     pub conditions: Vec<Condition>,
 }
 
-/// A statement about an object, as conditions make it.
+/// A status condition, without timestamp or generation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Condition {
-    /// `Accepted` and others.
+    /// The condition type, such as `Accepted`.
     pub kind: &'static str,
-    /// Whether it is so.
+    /// Whether the status is `True`.
     pub holds: bool,
-    /// One word.
+    /// A CamelCase reason.
     pub reason: &'static str,
-    /// For people.
+    /// A human-readable message.
     pub message: String,
 }
 
 impl Condition {
-    /// It is so, and there is no more to say.
+    /// Creates a true condition whose reason equals its type.
     pub fn yes(kind: &'static str) -> Self {
         Self::because(kind, kind, "")
     }
 
-    /// It is so, for a reason.
+    /// Creates a true condition with a reason and message.
     pub fn because(kind: &'static str, reason: &'static str, message: impl Into<String>) -> Self {
         Self { kind, holds: true, reason, message: message.into() }
     }
 
-    /// It is not so.
+    /// Creates a false condition.
     pub fn no(kind: &'static str, reason: &'static str, message: impl Into<String>) -> Self {
         Self { kind, holds: false, reason, message: message.into() }
     }
 
-    /// Something that is named cannot be used.
+    /// Creates a false `ResolvedRefs` condition.
     pub(super) fn unresolved(reason: &'static str, message: impl Into<String>) -> Self {
         Self::no("ResolvedRefs", reason, message)
     }

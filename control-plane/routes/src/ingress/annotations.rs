@@ -1,4 +1,4 @@
-//! The annotations of an Ingress, one value at a time. It remembers which were read, and what was wrong.
+//! A reader for Ingress annotations that tracks unread and invalid values.
 
 use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
@@ -6,10 +6,11 @@ use ipnet::IpNet;
 
 use crate::limits;
 
-/// If a name comes with several of these, the first counts.
+/// The recognized annotation prefixes, in order of precedence.
 const PREFIXES: [&str; 3] = ["kontiki.io/", "nginx.ingress.kubernetes.io/", "ingress.kubernetes.io/"];
 
-/// An annotation with one of these in its name may be meant to protect. Misspelled names mostly have them, too.
+/// Name fragments that identify a *guard*: a possibly security-relevant annotation. They also catch most
+/// misspellings.
 const GUARDS: [&str; 13] = [
     "auth",
     "whitelist",
@@ -26,7 +27,7 @@ const GUARDS: [&str; 13] = [
     "ssl-passthrough",
 ];
 
-/// Beginnings of names that look like guards, but without which nobody gets further than with them.
+/// Prefixes of names that resemble guards, but can be ignored without granting more access.
 const HARMLESS: [&str; 6] = [
     "auth-signin",
     "auth-cache-",
@@ -36,7 +37,8 @@ const HARMLESS: [&str; 6] = [
     "limit-rate",
 ];
 
-/// Domains of other ingress controllers, with their subdomains. Their annotations are reported, and never followed.
+/// The annotation domains of other ingress controllers, including subdomains. These annotations are reported
+/// but never applied.
 const FOREIGN_DOMAINS: [&str; 9] = [
     "ingress.kubernetes.io",
     "traefik.io",
@@ -49,7 +51,8 @@ const FOREIGN_DOMAINS: [&str; 9] = [
     "apisix.apache.org",
 ];
 
-/// Parts of annotation names with which those controllers restrict access, in addition to [`GUARDS`].
+/// Substrings that identify the access control annotations of other ingress controllers, in addition to
+/// [`GUARDS`].
 const FOREIGN_GUARDS: [&str; 11] = [
     "middlewares",
     "tls.options",
@@ -65,13 +68,13 @@ const FOREIGN_GUARDS: [&str; 11] = [
 ];
 
 pub(super) struct Annotations<'a> {
-    /// By the name without prefix: the whole key, and the value.
+    /// The full key and value of each unread annotation, by unprefixed name.
     unread: BTreeMap<&'a str, (&'a str, &'a str)>,
-    /// Whether one of them may be meant to protect.
+    /// Whether any annotation may be security-relevant.
     pub has_guard: bool,
-    /// Guards that cannot be followed.
+    /// Errors for security-relevant annotations that cannot be applied.
     pub broken: Vec<String>,
-    /// Other annotations that do nothing.
+    /// Warnings for other annotations that have no effect.
     pub ignored: Vec<String>,
 }
 
@@ -87,19 +90,19 @@ impl<'a> Annotations<'a> {
         }
         // `kontiki.io/prune` is for the manifests directory, and may be on an object of any kind.
         unread.retain(|_, (key, _)| *key != "kontiki.io/prune");
-        // Filed under their whole key, which no reader asks for.
+        // Store foreign annotations under their full key, so that they remain unread.
         let foreign = all.into_iter().flatten().filter(|(key, _)| is_foreign(key));
         unread.extend(foreign.map(|(key, value)| (key.as_str(), (key.as_str(), value.trim()))));
         let has_guard = unread.keys().any(|name| is_guard(name));
         Self { unread, has_guard, broken: Vec::new(), ignored: Vec::new() }
     }
 
-    /// Whether there is such an annotation that was not read yet.
+    /// Returns whether the annotation is present and unread.
     pub fn has(&self, name: &str) -> bool {
         self.unread.contains_key(name)
     }
 
-    /// The value of an annotation, if it is there and valid.
+    /// Consumes and parses an annotation. Records an error if it is invalid.
     pub fn read<T>(&mut self, name: &str, parse: impl FnOnce(&'a str) -> Option<T>) -> Option<T> {
         let (key, value) = self.unread.remove(name)?;
         let parsed = parse(value);
@@ -109,12 +112,12 @@ impl<'a> Annotations<'a> {
         parsed
     }
 
-    /// The same for a type that says how it is written.
+    /// Like [`Self::read`], parsing with `FromStr`.
     pub fn parse<T: std::str::FromStr>(&mut self, name: &str) -> Option<T> {
         self.read(name, |value| value.parse().ok())
     }
 
-    /// The same for yes or no, in the spellings of Go.
+    /// Like [`Self::read`], for a boolean in Go's syntax.
     pub fn flag(&mut self, name: &str) -> Option<bool> {
         self.read(name, |value| match value.to_ascii_lowercase().as_str() {
             "true" | "t" | "1" => Some(true),
@@ -123,11 +126,11 @@ impl<'a> Annotations<'a> {
         })
     }
 
-    /// Notes the annotations that nobody has read. To be called last.
+    /// Reports all unread annotations. Call this last.
     pub fn finish(&mut self) {
         for (name, (key, value)) in std::mem::take(&mut self.unread) {
             let why = format!("{key} is not supported, or has no effect without another annotation");
-            // A guard that is switched off asks for nothing.
+            // A disabled security annotation is safe to ignore.
             if matches!(value, "false" | "off") { self.ignored.push(why) } else { self.fault(name, why) }
         }
     }
@@ -151,12 +154,12 @@ fn is_guard(name: &str) -> bool {
     GUARDS.iter().any(|part| name.contains(part)) && !HARMLESS.iter().any(|start| name.starts_with(start))
 }
 
-/// Words between commas.
+/// Splits a comma-separated list.
 pub(super) fn list(value: &str) -> impl Iterator<Item = &str> {
     value.split(',').map(str::trim).filter(|word| !word.is_empty())
 }
 
-/// At least one network or address.
+/// Parses a non-empty list of CIDRs or addresses.
 pub(super) fn networks(value: &str) -> Option<Vec<IpNet>> {
     let network = |text: &str| text.parse().ok().or_else(|| text.parse::<IpAddr>().ok().map(IpNet::from));
     list(value).map(network).collect::<Option<Vec<_>>>().filter(|networks| !networks.is_empty())
@@ -167,7 +170,7 @@ pub(super) fn seconds(value: &str) -> Option<Duration> {
     Some(Duration::from_secs(seconds).min(limits::TIMEOUT_MAX))
 }
 
-/// As nginx writes sizes.
+/// Parses a size in nginx syntax, such as `8m`, into bytes.
 pub(super) fn bytes(value: &str) -> Option<u64> {
     let (digits, unit) = value.split_at(value.find(|c: char| !c.is_ascii_digit()).unwrap_or(value.len()));
     let factor = match unit.to_ascii_lowercase().as_str() {

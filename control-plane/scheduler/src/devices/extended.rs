@@ -1,7 +1,8 @@
 //! Extended resources that a DeviceClass provides (KEP-5004).
 //!
-//! A pod asks for `example.com/gpu` as it would of a device plugin. On a node that has none of that resource itself, the scheduler
-//! makes one ResourceClaim for the pod, and writes into the pod's status which container gets which of its requests.
+//! A pod requests `example.com/gpu` as it would from a device plugin. If the node does not advertise that
+//! resource, the scheduler creates a ResourceClaim for the pod and records the container-to-request mapping
+//! in the pod's status.
 
 use std::{
     cmp::Reverse,
@@ -22,17 +23,18 @@ use k8s_openapi::{
 
 use crate::{cluster::Node, pod::Pod, resources::Resources};
 
-/// Followed by the name of a class, this is a resource that the class provides without saying so.
+/// Prefix of the implicit extended resource name of every DeviceClass.
 const IMPLICIT_PREFIX: &str = "deviceclass.resource.kubernetes.io/";
-/// Marks the claims that are made here.
+/// Marks claims created for extended resources.
 const ANNOTATION: &str = "resource.kubernetes.io/extended-resource-claim";
-/// Bytes of a pod's name that begin its claim's name, so that the whole is no longer than a name may be.
+/// Maximum length of the pod name prefix in a claim's name, to stay within the name length limit.
 const POD_NAME_BYTES_MAX: usize = 200;
 
 /// The name of the class that provides each resource.
 pub(crate) type Providers = BTreeMap<String, String>;
 
-/// Of several classes that name one resource the newest provides it, and of equally new ones the first by name.
+/// Maps resources to classes. If several classes provide a resource, the newest wins, and ties go to the
+/// first by name.
 pub(super) fn providers<'a>(classes: impl Iterator<Item = (&'a String, &'a DeviceClass)>) -> Providers {
     let mut classes: Vec<_> = classes.collect();
     classes.sort_by_key(|(name, class)| {
@@ -48,7 +50,7 @@ pub(super) fn providers<'a>(classes: impl Iterator<Item = (&'a String, &'a Devic
     providers
 }
 
-/// The devices of one resource that one container uses, numbered within the pod.
+/// A container's devices for one extended resource, as a range of pod-wide device indexes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Share {
     pub(crate) resource: String,
@@ -56,7 +58,8 @@ pub(crate) struct Share {
     devices: Range<i64>,
 }
 
-/// Sidecars keep their devices. Other init containers have ended before the next container starts, which uses the same ones.
+/// Assigns device ranges to containers. Sidecars keep their devices, whereas those of other init containers
+/// are reused by later containers.
 pub(crate) fn shares(spec: &PodSpec) -> Vec<Share> {
     let init = spec.init_containers.iter().flatten();
     let init = init.map(|container| (container, container.restart_policy.as_deref() == Some("Always")));
@@ -77,7 +80,7 @@ pub(crate) fn shares(spec: &PodSpec) -> Vec<Share> {
     shares
 }
 
-/// The claim that a pod needs on one node, and who uses its requests.
+/// A pod's extended resource claim for one node, with its container-to-request mappings.
 #[derive(Clone, Debug)]
 pub(crate) struct ExtendedClaim {
     pub(crate) claim: ResourceClaim,
@@ -85,18 +88,19 @@ pub(crate) struct ExtendedClaim {
 }
 
 impl ExtendedClaim {
-    /// `None` if no class provides anything to the pod on this node.
+    /// Builds the claim, or returns `None` if no DeviceClass provides any of the pod's resources on this
+    /// node.
     pub(crate) fn of(pod: &Pod, node: &Node) -> Option<Self> {
         let resources: BTreeSet<&str> = pod.shares.iter().map(|share| share.resource.as_str()).collect();
         let (mut requests, mut mappings) = (Vec::new(), Vec::new());
-        // The name follows from the pod and the requests, so that an attempt finds what the one before it has left.
+        // Derive the name from the pod and its requests, so that a retry finds the previous attempt's claim.
         let mut hasher = DefaultHasher::new();
         pod.uid.hash(&mut hasher);
         for resource in resources {
             let Some(class) = node.provider_of(resource) else { continue };
             (resource, class).hash(&mut hasher);
             let shares = || pod.shares.iter().filter(|share| share.resource == resource);
-            // A container gets all devices of a request, so a request ends wherever a share does.
+            // A container gets all devices of a request, so split requests at every share boundary.
             let (mut start, ends) = (0, shares().map(|share| share.devices.end).collect::<BTreeSet<_>>());
             for end in ends {
                 let name = format!("request-{}", requests.len());

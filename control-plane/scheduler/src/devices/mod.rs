@@ -1,4 +1,4 @@
-//! Dynamic resource allocation: which devices there are, which are in use, and which ones a claim gets. No I/O.
+//! Dynamic resource allocation: tracks devices and their usage, and allocates them to claims. No I/O.
 //!
 //! ```text
 //!   ResourceSlices --> pool ---+
@@ -6,7 +6,8 @@
 //!   ResourceClaims -+> request +
 //! ```
 //!
-//! A device is in use from the moment a pod is given a node: its allocation is *assumed* until the claim shows it.
+//! A device counts as used as soon as its pod is assigned a node. The allocation is *assumed* until it
+//! appears in the claim.
 
 pub(crate) mod allocation;
 pub(crate) mod allocator;
@@ -32,20 +33,20 @@ use self::{
     request::Selectors,
 };
 
-/// A claim of a pod that was given a node, and the devices that it has or is to get.
+/// A scheduled pod's claim and its existing or pending allocation.
 #[derive(Clone, Debug)]
 pub struct Reservation {
     pub(crate) key: ObjectKey,
     pub(crate) uid: String,
     pub(crate) allocation: Arc<AllocationResult>,
-    /// The claim as the API last answered. The cache may not show that yet.
+    /// The claim from the latest API response, which may be newer than the cache.
     pub(crate) latest: Option<Arc<ResourceClaim>>,
-    /// For the claim of the pod's extended resources. While `uid` is empty it has yet to be created.
+    /// Set for the pod's extended resource claim. An empty `uid` means that it has not been created yet.
     pub(crate) extended: Option<Arc<ExtendedClaim>>,
 }
 
 impl Reservation {
-    /// The pod is to use the claim with these devices. If the claim has devices already, they must be the same.
+    /// Reserves `claim` with `allocation`, which must match the claim's existing allocation, if any.
     pub fn new(claim: &ResourceClaim, allocation: Arc<AllocationResult>) -> Self {
         Self {
             key: ObjectKey::of(&claim.metadata),
@@ -57,14 +58,14 @@ impl Reservation {
     }
 }
 
-/// How one device is used. Admin access does not count.
+/// The usage of a device, excluding allocations with admin access.
 #[derive(Debug, Default)]
 struct Usage {
-    /// Allocations that have it for themselves.
+    /// Number of exclusive allocations.
     whole: usize,
-    /// Allocations that share it.
+    /// Number of shared allocations.
     shares: usize,
-    /// What the shares take of its capacities.
+    /// Capacity consumed by the shared allocations.
     consumed: Amounts,
 }
 
@@ -73,25 +74,25 @@ struct Usage {
 pub struct Devices {
     classes: HashMap<String, Arc<DeviceClass>>,
     claims: HashMap<ObjectKey, Arc<ResourceClaim>>,
-    /// The pool of each slice, since a deletion delivers only the name.
+    /// Maps ResourceSlice names to pools, because a deletion event carries only the name.
     slices: HashMap<String, PoolId>,
     pools: HashMap<PoolId, Pool>,
-    /// Pools whose slices all name one node, by that node. All other pools are under the empty name.
+    /// Node-local pools, by node name. All other pools are under the empty key.
     pools_of: HashMap<String, BTreeSet<PoolId>>,
-    /// Allocations that are being written, with the number of pods that count on each.
+    /// Allocations being written, with the number of pods that depend on each.
     assumed: HashMap<ObjectKey, (Arc<AllocationResult>, usize)>,
-    /// The allocations that `usage` is the sum of.
+    /// The allocations included in `usage`.
     counted: HashMap<ObjectKey, Arc<AllocationResult>>,
     usage: HashMap<PoolId, HashMap<String, Usage>>,
     selectors: Selectors,
-    /// Taints that devices have besides those in their slices.
+    /// Rules that add device taints on top of those in the slices.
     pub(crate) taint_rules: Vec<Arc<DeviceTaintRule>>,
-    /// Claims that a pod is giving up. Nobody may count on their devices meanwhile.
+    /// Claims being released. Their allocations must not be used in the meantime.
     pub(crate) releasing: HashSet<ObjectKey>,
 }
 
 impl Devices {
-    /// A class appeared, changed or, with `None`, went.
+    /// Adds or updates a DeviceClass, or removes it if `class` is `None`.
     pub(crate) fn put_class(&mut self, name: &str, class: Option<Arc<DeviceClass>>) {
         match class {
             Some(class) => drop(self.classes.insert(name.to_owned(), class)),
@@ -104,7 +105,7 @@ impl Devices {
         extended::providers(self.classes.iter().map(|(name, class)| (name, &**class)))
     }
 
-    /// A slice appeared, changed or, with `None`, went.
+    /// Adds or updates a ResourceSlice, or removes it if `slice` is `None`.
     pub(crate) fn put_slice(&mut self, name: &str, slice: Option<Arc<ResourceSlice>>) {
         if let Some(id) = self.slices.remove(name) {
             self.rebuild(&id, name, None);
@@ -136,7 +137,7 @@ impl Devices {
         }
     }
 
-    /// The same for a claim; an older version than the known one changes nothing. Answers whether devices became free.
+    /// Adds, updates or removes a claim, ignoring outdated versions. Returns whether devices were freed.
     pub(crate) fn put_claim(&mut self, key: &ObjectKey, claim: Option<Arc<ResourceClaim>>) -> bool {
         match claim {
             Some(claim) => {
@@ -151,14 +152,14 @@ impl Devices {
         self.recount(key)
     }
 
-    /// Takes in what the API answered to a write, unless the claim has gone since.
+    /// Updates a claim from a write response, unless it has since been deleted.
     pub(crate) fn refresh(&mut self, claim: &Arc<ResourceClaim>) -> bool {
         let key = ObjectKey::of(&claim.metadata);
         let is_known = self.claims.get(&key).is_some_and(|known| known.metadata.uid == claim.metadata.uid);
         is_known && self.put_claim(&key, Some(Arc::clone(claim)))
     }
 
-    /// Whether a pod is giving the claim up. Nobody may count on its devices meanwhile.
+    /// Whether the claim is being released. Its allocation must not be used in the meantime.
     pub fn is_releasing(&self, key: &ObjectKey) -> bool {
         self.releasing.contains(key)
     }
@@ -168,12 +169,12 @@ impl Devices {
         self.claims.get(key)
     }
 
-    /// The devices that a claim has, or is about to get.
+    /// Returns a claim's actual or assumed allocation.
     pub fn allocation(&self, key: &ObjectKey) -> Option<&Arc<AllocationResult>> {
         self.counted.get(key)
     }
 
-    /// How many pods are being written into a claim.
+    /// Returns the number of pods whose reservation of the claim is still being written.
     pub fn arriving(&self, key: &ObjectKey) -> usize {
         self.assumed.get(key).map_or(0, |(_, pods)| *pods)
     }
@@ -186,7 +187,7 @@ impl Devices {
         }
     }
 
-    /// The reservations are written, or came to nothing. Answers whether devices became free.
+    /// Drops the assumed allocations after their writes succeed or fail. Returns whether devices were freed.
     pub(crate) fn settle(&mut self, reservations: &[Reservation]) -> bool {
         let mut is_freed = false;
         for Reservation { key, latest, .. } in reservations {
@@ -200,7 +201,7 @@ impl Devices {
         is_freed
     }
 
-    /// Brings the usage up to date with one claim. Answers whether an allocation has ended.
+    /// Recomputes the device usage of one claim. Returns whether an allocation was released.
     fn recount(&mut self, key: &ObjectKey) -> bool {
         let written = self.claims.get(key).and_then(|claim| allocation::of(claim));
         let now = written.or_else(|| self.assumed.get(key).map(|(allocation, _)| &**allocation));

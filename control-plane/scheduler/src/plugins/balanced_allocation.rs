@@ -1,12 +1,13 @@
-//! NodeResourcesBalancedAllocation: prefers nodes whose resources the pod leaves more evenly used than they were.
+//! NodeResourcesBalancedAllocation: prefers nodes on which the pod improves the balance of resource
+//! utilization.
 
 use super::{Local, SCORE_MAX};
 use crate::{cluster::Node, pod::Requirements};
 
-/// The settings of the plugin NodeResourcesBalancedAllocation.
+/// The arguments of the NodeResourcesBalancedAllocation plugin.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BalancedAllocation {
-    /// The resources that are to fill up evenly.
+    /// The resources whose utilization is balanced.
     pub resources: Vec<String>,
 }
 
@@ -30,12 +31,12 @@ impl Local for BalancedAllocation {
             Some((node.requested.get(name).min(all) as f64 / all as f64, after as f64 / all as f64))
         });
         let (before, after): (Vec<f64>, Vec<f64>) = shares.unzip();
-        // A pod that changes nothing gets three quarters. The numbers are kube-scheduler's.
+        // As in kube-scheduler, an unchanged balance scores 75.
         Some(SCORE_MAX / 2 + (SCORE_MAX / 2 + balance(&after) - balance(&before)) / 2)
     }
 }
 
-/// [`SCORE_MAX`] for equal shares, less by their standard deviation.
+/// Returns [`SCORE_MAX`] for equal utilization, reduced by the standard deviation.
 fn balance(shares: &[f64]) -> i64 {
     let deviation = match shares {
         [] | [_] => 0.0,

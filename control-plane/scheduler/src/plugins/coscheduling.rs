@@ -1,15 +1,17 @@
-//! Coscheduling: labels say which pods form a gang.
+//! Coscheduling: derives gang membership from pod labels.
 //!
-//! Kubernetes 1.36 has gangs only as an alpha feature that is off. These are the labels and the PodGroup of the coscheduling plugin
-//! of kubernetes-sigs/scheduler-plugins, which Kubeflow, KubeRay and others write.
+//! In Kubernetes 1.36, gang scheduling is an alpha feature that is off by default. This plugin uses the
+//! labels and PodGroup of the kubernetes-sigs/scheduler-plugins coscheduling plugin, which Kubeflow, KubeRay
+//! and others support.
 
 use client::ObjectKey;
 
 use crate::framework::{Membership, PodInfo};
 
-/// Names the PodGroup of a pod.
+/// The label that names a pod's PodGroup.
 const POD_GROUP: &str = "scheduling.x-k8s.io/pod-group";
-/// The older form, which needs no custom resource: one label names the gang, the other its size.
+/// The legacy gang label, which needs no custom resource. It names the gang, and `MIN_AVAILABLE` sets the
+/// size.
 const NAME: &str = "pod-group.scheduling.sigs.k8s.io/name";
 const MIN_AVAILABLE: &str = "pod-group.scheduling.sigs.k8s.io/min-available";
 

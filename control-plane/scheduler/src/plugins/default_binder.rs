@@ -14,7 +14,7 @@ use serde_json::json;
 
 use crate::framework::{Binder, Binding};
 
-/// One for all pods, so that they share batches.
+/// A single shared instance, so that all pods are batched together.
 pub(super) static BINDER: LazyLock<Arc<dyn Binder>> = LazyLock::new(|| Arc::new(DefaultBinder));
 
 struct DefaultBinder;

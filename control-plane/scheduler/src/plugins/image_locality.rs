@@ -6,17 +6,18 @@ use crate::{
     pod::Requirements,
 };
 
-/// Name, as in kube-scheduler's configuration.
+/// The plugin's name in kube-scheduler's configuration.
 pub const NAME: &str = "ImageLocality";
 
-/// Having less than this is worth nothing, as in kube-scheduler.
+/// Image bytes below which a node scores zero, as in kube-scheduler.
 const BYTES_MIN: i64 = 23 << 20;
-/// Having this much for each container is worth the highest score, as in kube-scheduler.
+/// Image bytes per container at which a node gets the maximum score, as in kube-scheduler.
 const CONTAINER_BYTES_MAX: i64 = 1_000 << 20;
 
 /// Scores of the feasible nodes, or `None` if the images are too small or too rare to count.
 pub fn score(pod: &Requirements, feasible: &[Slot], cluster: &Cluster) -> Option<Vec<i64>> {
-    // An image counts by the share of the nodes that have it. Otherwise all its pods would go to the first node that pulled it.
+    // Scale an image's size by the fraction of nodes that have it. Otherwise, all of its pods would go to the
+    // first node that pulled it.
     let worth = |name: &String| {
         let image = cluster.images.get(name)?;
         let share = image.slots.len() as f64 / cluster.len() as f64;

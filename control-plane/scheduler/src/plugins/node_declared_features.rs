@@ -1,4 +1,4 @@
-//! NodeDeclaredFeatures: a pod that needs something of its node's agent goes where the agent has declared it (KEP-5328).
+//! NodeDeclaredFeatures: selects nodes that declare the features that a pod requires (KEP-5328).
 
 use k8s_openapi::api::core::v1::PodSpec;
 
@@ -13,7 +13,6 @@ pub(crate) fn needed_by(spec: &PodSpec) -> Vec<&'static str> {
     restarts_all.then_some("RestartAllContainersOnContainerExits").into_iter().collect()
 }
 
-/// The plugin.
 pub(super) struct NodeDeclaredFeatures;
 
 impl Local for NodeDeclaredFeatures {

@@ -1,9 +1,9 @@
-//! NodePorts: a port of the node belongs to one pod.
+//! NodePorts: prevents host port conflicts.
 
 use super::{Local, Reason};
 use crate::{cluster::Node, pod::Requirements};
 
-/// The plugin.
+/// Rejects nodes on which a requested host port is in use.
 pub struct NodePorts;
 
 impl Local for NodePorts {

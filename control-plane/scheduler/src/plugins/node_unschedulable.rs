@@ -1,4 +1,4 @@
-//! NodeUnschedulable: a cordoned node takes only pods that tolerate it.
+//! NodeUnschedulable: a cordoned node accepts only pods that tolerate the unschedulable taint.
 
 use client::taints::tolerates;
 use k8s_openapi::api::core::v1::Taint;
@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::Taint;
 use super::{Local, Reason};
 use crate::{cluster::Node, pod::Requirements};
 
-/// The plugin.
+/// Rejects cordoned nodes, unless the pod tolerates the unschedulable taint.
 pub struct NodeUnschedulable;
 
 impl Local for NodeUnschedulable {

@@ -1,4 +1,4 @@
-//! TaintToleration: taints keep pods away that do not tolerate them.
+//! TaintToleration: filters and scores nodes by their untolerated taints.
 
 use client::taints::tolerates;
 use k8s_openapi::api::core::v1::Taint;
@@ -6,7 +6,8 @@ use k8s_openapi::api::core::v1::Taint;
 use super::{Local, Normalize, Reason};
 use crate::{cluster::Node, pod::Requirements};
 
-/// The plugin.
+/// Rejects nodes with untolerated `NoSchedule` or `NoExecute` taints, and penalizes `PreferNoSchedule`
+/// taints.
 pub struct TaintToleration;
 
 impl Local for TaintToleration {

@@ -1,4 +1,4 @@
-//! VolumeRestrictions: a claim with the access mode ReadWriteOncePod belongs to one pod of the whole cluster.
+//! VolumeRestrictions: allows only one pod in the cluster to use a `ReadWriteOncePod` claim.
 
 use client::ObjectKey;
 
@@ -9,9 +9,9 @@ use crate::{
 };
 
 struct Exclusive {
-    /// Claims that only one pod may have.
+    /// The incoming pod's `ReadWriteOncePod` claims.
     claims: Vec<String>,
-    /// Placed pods that have one of them.
+    /// Number of placed pods that use one of these claims.
     users: i64,
 }
 
@@ -21,7 +21,8 @@ impl Exclusive {
     }
 }
 
-/// Refuses all nodes while another pod has such a claim of this pod.
+/// Prepares a filter that rejects all nodes while another pod uses one of this pod's `ReadWriteOncePod`
+/// claims.
 pub fn prepare(pod: &Requirements, cluster: &Cluster) -> Option<Box<dyn Prepared>> {
     let is_exclusive = |name: &str| {
         let claim = cluster.storage.claims.get(&ObjectKey::new(&pod.namespace, name));

@@ -1,4 +1,4 @@
-//! What really happened in runs: a fault that was planned and struck nothing does not count.
+//! Counts the events that actually occurred in runs. A planned fault that had no effect is not counted.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -6,7 +6,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// Counts by name.
+/// Event counters by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Coverage {
@@ -14,22 +14,22 @@ pub struct Coverage {
 }
 
 impl Coverage {
-    /// Counts one.
+    /// Increments the named counter.
     pub fn hit(&mut self, name: &'static str) {
         self.add(name, 1);
     }
 
-    /// Counts some.
+    /// Adds `count` to the named counter.
     pub fn add(&mut self, name: impl Into<Cow<'static, str>>, count: u64) {
         *self.counts.entry(name.into()).or_default() += count;
     }
 
-    /// How often.
+    /// Returns the value of the named counter.
     pub fn of(&self, name: &str) -> u64 {
         self.counts.get(name).copied().unwrap_or(0)
     }
 
-    /// Adds what another run saw.
+    /// Adds the counts of another run.
     pub fn merge(&mut self, other: &Self) {
         for (name, count) in &other.counts {
             self.add(name.clone(), *count);

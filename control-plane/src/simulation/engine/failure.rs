@@ -1,4 +1,4 @@
-//! Why a run fails.
+//! Simulation failures.
 
 use std::fmt;
 use std::sync::OnceLock;

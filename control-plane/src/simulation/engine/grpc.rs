@@ -11,7 +11,7 @@ use tonic::transport::{Channel, Endpoint, Error, Server};
 
 use super::network::{Listener, Stream};
 
-/// Makes a channel to `http://ADDRESS:PORT` that connects when it is first used.
+/// Creates a lazily connected channel to `http://ADDRESS:PORT`.
 pub fn dial(endpoint: Endpoint) -> Channel {
     endpoint.connect_with_connector_lazy(tower::service_fn(|uri: Uri| async move {
         let address = uri.authority().and_then(|authority| authority.as_str().parse().ok());
@@ -19,7 +19,7 @@ pub fn dial(endpoint: Endpoint) -> Channel {
     }))
 }
 
-/// Serves the connections that come to a listener.
+/// Serves `routes` on a simulated listener.
 pub fn serve(listener: Listener, routes: Routes) -> BoxFuture<'static, Result<(), Error>> {
     let incoming = futures::stream::unfold(listener, |listener| async move {
         let (stream, _) = listener.accept().await;

@@ -1,4 +1,5 @@
-//! Makes a run independent of what ran before it: a cluster boots once on a new thread, and each run is a fork of that process.
+//! Isolates runs from each other: a cluster boots once on a new thread, and each run is a fork of that
+//! process.
 
 use std::{
     fs,
@@ -24,12 +25,13 @@ use super::{
     system,
 };
 
-/// Seeds the randomness of the whole process, and calls `simulate` with a temporary directory. No other thread may be active.
+/// Seeds the randomness of the whole process, and calls `simulate` with a temporary directory. No other
+/// thread may be active.
 ///
-/// It runs on a new thread, because thread-local state of libraries must not be older than the seed.
-/// `simulate` cannot borrow from the caller: after a fork, glibc gives the stacks of all other threads to new threads.
+/// `simulate` runs on a new thread, so that no library's thread-local state predates the seed. It cannot
+/// borrow from the caller, because after a fork glibc reuses the stacks of all other threads for new threads.
 pub fn isolate<T: Send>(seed: u64, simulate: impl FnOnce(&Path) -> T + Send + 'static) -> Result<T, Failure> {
-    // Syncing files to memory costs nothing.
+    // Prefer tmpfs, where fsync is free.
     let directory = tempfile::tempdir_in("/dev/shm").ok();
     let directory = directory.filter(|one| free_bytes(one.path()).is_ok_and(|free| free >= FREE_BYTES_MIN));
     let directory = directory.map_or_else(tempfile::tempdir, Ok).map_err(Failure::setup)?;
@@ -41,7 +43,8 @@ pub fn isolate<T: Send>(seed: u64, simulate: impl FnOnce(&Path) -> T + Send + 's
         return Err(Failure::setup("add `kontiki::simulation::install!();` to this test binary"));
     }
     system::seed(seed);
-    // This fails if ahash has been used already. Runs then still agree within this process.
+    // Setting the seed source fails if ahash has already been used. In that case, runs are still reproducible
+    // within this process.
     _ = ahash::random_state::set_random_source(HasherSeeds);
     alarm::set(HANG_S);
     let outcome = std::thread::scope(|scope| {
@@ -53,7 +56,8 @@ pub fn isolate<T: Send>(seed: u64, simulate: impl FnOnce(&Path) -> T + Send + 's
     outcome
 }
 
-/// The caches of kube-rs use ahash, whose default seeds depend on memory addresses.
+/// A fixed seed source for ahash. The kube-rs caches use ahash, whose default seeds depend on memory
+/// addresses.
 struct HasherSeeds;
 
 impl ahash::random_state::RandomSource for HasherSeeds {
@@ -84,9 +88,10 @@ impl Checkpoint {
         Ok(Self { directory: directory.to_owned(), files: Tree::read(directory).map_err(Failure::setup)? })
     }
 
-    /// Calls `run` in a copy of this process and returns its result. Its changes to memory are discarded.
+    /// Calls `run` in a forked child process and returns the result. The child's memory changes are
+    /// discarded.
     pub fn fork<T: Serialize + DeserializeOwned>(&self, run: impl FnOnce() -> T) -> Result<T, Failure> {
-        // New files are free of the locks that this process holds on the old ones.
+        // Recreate the files, so that this process's locks on the old ones do not apply.
         self.files.write(&self.directory).map_err(Failure::setup)?;
         let (reader, mut writer) = io::pipe().map_err(Failure::setup)?;
         let ForkResult::Parent { child } = system::fork().map_err(Failure::setup)? else {

@@ -1,4 +1,4 @@
-//! Every committed change of the store, once and in order, from whichever server applies it first.
+//! Records every committed store change exactly once and in order, from the first server that applies it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -8,14 +8,14 @@ use store_client::{KeyRange, KeyValue, Kv, Revision, Watch, WatchMessage};
 
 use super::{Failure, limits::SAMPLE_MS};
 
-/// It bypasses the network, so partitions cannot hide a state from the checks.
+/// A log of committed changes. It bypasses the network, so partitions cannot hide a state from the checks.
 #[derive(Clone, Default)]
 pub(crate) struct Journal(Arc<Mutex<Recorded>>);
 
 #[derive(Default)]
 struct Recorded {
     revision: i64,
-    /// The driver drains this at every step.
+    /// The recorded changes, drained by the simulation driver at every step.
     changes: Vec<KeyValue>,
     last_error: String,
 }
@@ -43,7 +43,7 @@ impl Journal {
         Err(Failure::new("observer", format!("the checks saw revision {revision} of {wanted}: {last_error}")))
     }
 
-    /// Returns why the watch ended.
+    /// Watches the store and returns the reason why the watch ended.
     async fn follow(&self, store: &store::Handle) -> String {
         let start = Revision(self.0.lock().revision + 1);
         let all = Watch { keys: KeyRange::From(Vec::new().into()), start, prev_kv: false, progress: false };

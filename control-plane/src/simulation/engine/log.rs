@@ -1,4 +1,4 @@
-//! Logs with the simulated time and host.
+//! Log output prefixed with the simulated time and host.
 
 use std::cell::Cell;
 use std::fmt;
@@ -12,7 +12,7 @@ thread_local! {
     static RUNNING: Cell<Option<HostId>> = const { Cell::new(None) };
 }
 
-/// Prints from now on what `RUST_LOG` asks for; by default all but the details of Raft.
+/// Enables logging, filtered by `RUST_LOG`. The default is INFO, without openraft.
 pub fn start() {
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("info,openraft=off"));
     let prefix: fn(&mut Writer<'_>) -> fmt::Result = |line| {
@@ -23,7 +23,7 @@ pub fn start() {
     _ = tracing_subscriber::fmt().with_env_filter(filter).with_ansi(false).with_timer(prefix).try_init();
 }
 
-/// Notes which host runs.
+/// Records the running host for the log prefix.
 pub fn running(host: HostId) {
     RUNNING.set(Some(host));
 }

@@ -8,7 +8,7 @@ use super::{HostId, World};
 
 /// A process on its own host, which faults can kill and restart.
 pub struct Program {
-    /// Its host in the [`World`].
+    /// The program's host in the [`World`].
     pub host: HostId,
     main: Box<dyn Fn() -> BoxFuture<'static, ()>>,
     is_up: bool,
@@ -32,7 +32,7 @@ impl Program {
         world.spawn(self.host, &self.main);
     }
 
-    /// Returns whether the process existed.
+    /// Kills the process and returns whether it was running.
     pub(super) fn kill(&mut self, world: &mut World) -> bool {
         world.kill(self.host);
         std::mem::take(&mut self.is_up)

@@ -1,4 +1,5 @@
-//! Replacements for the C library's clocks and randomness. Only a binary that invokes [`install!`](crate::simulation::install) uses them.
+//! Replacements for the C library's clocks and randomness. Only a binary that invokes
+//! [`install!`](crate::simulation::install) uses them.
 
 #![expect(unsafe_code, reason = "replaces functions of the C library, and forks")]
 
@@ -10,9 +11,11 @@ use nix::unistd::ForkResult;
 
 use super::ambient;
 
-/// Lets simulations control time and randomness in this binary. Invoke it once in each test binary that runs one.
+/// Lets simulations control time and randomness in this binary. Invoke this macro once in each test binary
+/// that runs a simulation.
 ///
-/// It defines the C functions `clock_gettime` and `getrandom`. Outside a simulation they call the kernel, so other tests are unaffected.
+/// The macro defines the C functions `clock_gettime` and `getrandom`. Outside a simulation, they forward to
+/// the kernel, so other tests are unaffected.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! __install_simulation {
@@ -33,24 +36,24 @@ macro_rules! __install_simulation {
     };
 }
 
-/// The state of SplitMix64; zero while the kernel is asked.
+/// SplitMix64 state, or zero to use the kernel's randomness.
 static RANDOM: AtomicU64 = AtomicU64::new(0);
 
-/// From now on all randomness follows from the seed: the order of a `HashMap`, UIDs, jitter, the choices of `select!`. What a thread has
-/// drawn before stays, so the first call comes before the simulation's thread begins.
+/// Derives all subsequent randomness from `seed`: `HashMap` order, UIDs, jitter and `select!` choices.
+/// Existing thread-local random state is unaffected, so the first call must precede the simulation thread.
 pub fn seed(seed: u64) {
     RANDOM.store(mix(seed) | 1, Ordering::SeqCst);
 }
 
-/// Copies this process. The simulation has one thread at work, and no other holds a lock.
+/// Forks this process. Only the simulation thread is active, and no other holds a lock.
 pub(super) fn fork() -> nix::Result<ForkResult> {
     // SAFETY: the other threads only wait for this one, and allocators have handlers for fork.
     unsafe { nix::unistd::fork() }
 }
 
-/// Ends a forked process without running what its parent has registered for the exit.
+/// Exits a forked process without running its parent's exit handlers.
 pub(super) fn exit() -> ! {
-    // SAFETY: it takes no pointer and does not return.
+    // SAFETY: `_exit` takes no pointers and does not return.
     unsafe { libc::_exit(0) }
 }
 
@@ -67,12 +70,12 @@ fn mix(state: u64) -> u64 {
 /// `buffer` must be valid for writing `length` bytes.
 pub unsafe fn getrandom(buffer: *mut u8, length: usize, flags: libc::c_uint) -> isize {
     if RANDOM.load(Ordering::SeqCst) == 0 || length == 0 {
-        // SAFETY: the caller vouches for the arguments.
+        // SAFETY: the caller guarantees that the arguments are valid.
         return unsafe { libc::syscall(libc::SYS_getrandom, buffer, length, flags) } as isize;
     }
     for at in 0..length {
         let byte = mix(RANDOM.fetch_add(0x9e37_79b9_7f4a_7c16, Ordering::SeqCst)) as u8;
-        // SAFETY: the caller vouches for `length` bytes.
+        // SAFETY: the caller guarantees that `buffer` is valid for `length` bytes.
         unsafe { buffer.add(at).write(byte) };
     }
     length as isize
@@ -91,10 +94,10 @@ pub unsafe fn clock_gettime(clock: libc::clockid_t, into: *mut c_void) -> libc::
         _ => None,
     };
     let Some(time) = simulated else {
-        // SAFETY: the caller vouches for the arguments.
+        // SAFETY: the caller guarantees that the arguments are valid.
         return unsafe { libc::syscall(libc::SYS_clock_gettime, clock, into) } as libc::c_int;
     };
-    // SAFETY: the caller vouches for the pointer.
+    // SAFETY: the caller guarantees that `into` is valid for writes.
     unsafe { into.write(libc::timespec { tv_sec: time.as_secs() as _, tv_nsec: time.subsec_nanos() as _ }) };
     0
 }

@@ -1,9 +1,9 @@
-//! A copy of a directory in memory.
+//! An in-memory copy of a directory tree.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-/// Relative paths, parents first. The default is an empty directory.
+/// Directory entries by relative path, with parents before their children. The default is an empty directory.
 #[derive(Clone, Default)]
 pub struct Tree(Vec<(PathBuf, Entry)>);
 
@@ -15,7 +15,7 @@ enum Entry {
 }
 
 impl Tree {
-    /// Copies everything below `root`.
+    /// Recursively reads the directory `root` into memory.
     pub fn read(root: &Path) -> io::Result<Self> {
         let (mut entries, mut pending) = (Vec::new(), vec![PathBuf::new()]);
         while let Some(directory) = pending.pop() {
@@ -36,7 +36,7 @@ impl Tree {
         Ok(Self(entries))
     }
 
-    /// Replaces everything at `root`.
+    /// Replaces the directory `root` with this tree.
     pub fn write(&self, root: &Path) -> io::Result<()> {
         if root.exists() {
             fs::remove_dir_all(root)?;

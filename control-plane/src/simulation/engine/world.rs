@@ -1,4 +1,4 @@
-//! Hosts, and the time that passes on them.
+//! Simulated hosts and virtual time.
 
 use std::net::IpAddr;
 
@@ -13,7 +13,7 @@ use super::process::Process;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct HostId(pub(crate) usize);
 
-/// Hosts on one network. Nothing happens but in [`World::step`].
+/// Hosts on one network. They run only during [`World::step`].
 pub struct World {
     now_ms: u64,
     hosts: Vec<Host>,
@@ -32,30 +32,30 @@ struct Host {
 }
 
 impl World {
-    /// No hosts yet. From now on the clocks of [`ambient`] run on this thread.
+    /// Creates an empty world and activates the [`ambient`] clocks on this thread.
     pub fn new(seed: u64) -> Self {
         ambient::set_time(0, 0);
         Self { now_ms: 0, hosts: Vec::new(), network: Network::new(seed), has_input: Vec::new() }
     }
 
-    /// Adds a host on which nothing runs.
+    /// Adds a host without a process.
     pub fn add(&mut self, address: IpAddr) -> HostId {
         self.network.add(address);
         self.hosts.push(Host { idle_ms: IDLE_MS, ..Host::default() });
         HostId(self.hosts.len() - 1)
     }
 
-    /// Milliseconds since the beginning.
+    /// Milliseconds since the simulation started.
     pub fn now_ms(&self) -> u64 {
         self.now_ms
     }
 
-    /// The links.
+    /// Returns the simulated network.
     pub fn network(&self) -> &Network {
         &self.network
     }
 
-    /// Starts a task on a host, and a process for it if none runs.
+    /// Spawns a task on a host, starting its process if necessary.
     pub fn spawn(&mut self, id: HostId, task: impl FnOnce() -> BoxFuture<'static, ()>) {
         self.on(id, |host, now_ms, _| {
             host.starts += u64::from(host.process.is_none());
@@ -63,7 +63,7 @@ impl World {
         });
     }
 
-    /// Runs work on a host, with its clocks and its account of memory.
+    /// Runs `work` with a host's clocks and memory accounting.
     pub fn enter<T>(&mut self, id: HostId, work: impl FnOnce() -> T) -> T {
         self.on(id, |host, _, _| {
             let _entered = host.process.as_ref().map(|process| process.handle().enter());
@@ -71,7 +71,7 @@ impl World {
         })
     }
 
-    /// Ends the process of a host at once, which closes its connections.
+    /// Kills a host's process, which closes its connections.
     pub fn kill(&mut self, id: HostId) {
         self.on(id, |host, _, _| {
             host.is_paused = false;
@@ -79,12 +79,12 @@ impl World {
         });
     }
 
-    /// Stops the process of a host, as SIGSTOP does. The host still takes connections and packets.
+    /// Pauses a host's process, as SIGSTOP does. The host still accepts connections and packets.
     pub fn pause(&mut self, id: HostId) {
         self.hosts[id.0].is_paused = self.is_running(id);
     }
 
-    /// Lets a paused process go on. All timers that it has missed fire at once.
+    /// Resumes a paused process. All missed timers fire immediately.
     pub fn resume(&mut self, id: HostId) {
         self.on(id, |host, now_ms, _| {
             if let (true, Some(process)) = (std::mem::take(&mut host.is_paused), &mut host.process) {
@@ -93,12 +93,13 @@ impl World {
         });
     }
 
-    /// Sets the wall clock of a host forward, or back.
+    /// Shifts a host's wall clock forward, or backward if `by_ms` is negative.
     pub fn shift_clock(&mut self, id: HostId, by_ms: i64) {
         self.hosts[id.0].ahead_ms += by_ms;
     }
 
-    /// Overrides [`IDLE_MS`] for a host. A longer time makes it cheaper, and delays what its timers send.
+    /// Overrides [`IDLE_MS`] for a host. A longer interval is cheaper to simulate, but delays timer-driven
+    /// packets.
     pub fn set_idle_ms(&mut self, id: HostId, idle_ms: u64) {
         self.hosts[id.0].idle_ms = idle_ms;
     }
@@ -108,27 +109,28 @@ impl World {
         self.hosts[id.0].process.is_some() && !self.hosts[id.0].is_paused
     }
 
-    /// How many processes a host has had.
+    /// Returns the number of process starts on a host.
     pub fn starts(&self, id: HostId) -> u64 {
         self.hosts[id.0].starts
     }
 
-    /// The tasks that are alive on a host.
+    /// Returns the number of live tasks on a host.
     pub fn tasks(&self, id: HostId) -> usize {
         self.hosts[id.0].process.as_ref().map_or(0, |process| process.handle().metrics().num_alive_tasks())
     }
 
-    /// How much more a host has allocated than it has freed, if the allocator tells [`ambient::allocated`].
+    /// Returns a host's net allocation in bytes. Requires an allocator that calls [`ambient::allocated`].
     pub fn memory_bytes(&self, id: HostId) -> i64 {
         self.hosts[id.0].memory_bytes
     }
 
-    /// Whether a process has called `spawn_blocking`. It then remembers a thread, which would be missing after a fork.
+    /// Whether any process has called `spawn_blocking`. Its runtime then references a thread that would not
+    /// survive a fork.
     pub fn has_used_threads(&self) -> bool {
         self.hosts.iter().filter_map(|host| host.process.as_ref()).any(Process::has_used_threads)
     }
 
-    /// Lets one millisecond pass. `running` is told which host runs next.
+    /// Advances time by one millisecond. Calls `running` before running each host.
     pub fn step(&mut self, mut running: impl FnMut(HostId)) {
         self.now_ms += 1;
         ambient::set_time(self.now_ms, 0);

@@ -1,4 +1,4 @@
-//! A session on the console's port.
+//! A browser session with the console.
 
 use bytes::Bytes;
 use http::{HeaderMap, Request, Response};
@@ -16,7 +16,8 @@ pub(super) struct Browser {
 }
 
 impl Browser {
-    /// Trades a client certificate for a code, and the code for a session, as `kontiki console` and the pages do.
+    /// Exchanges a client certificate for a code and the code for a session, as `kontiki console` and the web
+    /// UI do.
     pub(super) async fn sign_in(server: &ControlPlane, user: &Caller) -> Self {
         let groups: Vec<_> = user.groups.iter().map(String::as_str).collect();
         let (ca, certificate) = (server.pki().ca(), server.pki().client(&user.user, &groups).unwrap());
@@ -30,7 +31,7 @@ impl Browser {
         browser.headers.insert("origin", browser.connection.origin.parse().unwrap());
         let response =
             browser.send(Request::post("/console/v1/session").body(code.to_string().into()).unwrap()).await;
-        // The console ignores the cookie's attributes, as it does any other cookie.
+        // The console treats the cookie's attributes as unknown cookies and ignores them.
         browser.headers.insert("cookie", response.headers()["set-cookie"].clone());
         let session = json(response).await;
         browser.headers.insert("x-kontiki-session", session["token"].as_str().unwrap().parse().unwrap());

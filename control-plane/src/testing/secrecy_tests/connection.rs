@@ -1,4 +1,4 @@
-//! HTTP/2 over TLS to a port of this machine.
+//! An HTTP/2 connection over TLS to a local port.
 
 use std::{net::Ipv4Addr, sync::Arc, time::Duration};
 
@@ -21,7 +21,8 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    /// Panics if nothing listens, so an error means that the server refused the client.
+    /// Connects to `port`. Panics if no server is listening, so an error always means that the server
+    /// rejected the client.
     pub(super) async fn open(port: u16, ca: &str, client: Option<&Issued>) -> anyhow::Result<Self> {
         let trust = Trust::bundle(ca.as_bytes()).unwrap();
         let mut tls = match client {
@@ -44,13 +45,15 @@ impl Connection {
         self.clone().send_last(request).await
     }
 
-    /// Sends a request on a connection that the server may be closing. Panics on a timeout, which is not a refusal.
+    /// Sends a request on a connection that the server may be closing. Panics on a timeout, so that it is not
+    /// mistaken for a rejection.
     pub(super) async fn send_last(self, mut request: Request<Bytes>) -> anyhow::Result<Response<Incoming>> {
         let Self { origin, mut sender } = self;
         let uri = format!("{origin}{}", request.uri());
         *request.uri_mut() = uri.parse().unwrap();
         let response = sender.send_request(request.map(Full::new));
-        // A request that is queued while hyper's connection task exits fails only when the last sender is dropped.
+        // A request that is queued while hyper's connection task exits fails only when the last sender is
+        // dropped.
         drop(sender);
         Ok(timeout(RESPONSE_TIMEOUT, response).await.unwrap_or_else(|_| panic!("no response from {uri}"))?)
     }

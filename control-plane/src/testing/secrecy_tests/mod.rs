@@ -1,7 +1,8 @@
-//! Invariant C9 on every route: plants markers in a Secret and in its copy, and looks for them in all responses and audit records.
+//! Invariant C9 on every route: plants markers in a Secret and in its copy, and looks for them in all
+//! responses and audit records.
 //!
-//! The requests are generated from the catalog, the registered endpoints, the console's routes and the gRPC descriptors, so they
-//! include any new route.
+//! The requests are generated from the catalog, the registered endpoints, the console's routes and the gRPC
+//! descriptors, so they include any new route.
 
 mod browser;
 mod connection;
@@ -34,9 +35,10 @@ const SECRETS: &str = "/api/v1/namespaces/shop/secrets";
 const WORKS: &str = "/apis/multicluster.kontiki.io/v1alpha1/namespaces/shop/works";
 /// The name of both the Secret and the Work.
 const NAME: &str = "shop.db";
-/// Users and their roles in the namespace. Only the first has the verb `history` on Secrets.
+/// Users and their roles in the namespace. Only `owner` has the `history` verb on Secrets.
 const TENANTS: [(&str, &str); 3] = [("owner", "cluster-admin"), ("editor", "edit"), ("viewer", "view")];
-/// Each user has a twin with this suffix who uses the console, so that the two do not share a rate limit.
+/// Username suffix for console requests. A separate user keeps console and API requests from sharing a rate
+/// limit.
 const IN_CONSOLE: &str = "@console";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,7 +54,7 @@ struct Probe {
     uri: String,
     content_type: &'static str,
     body: Bytes,
-    /// Describes the request in failures.
+    /// Describes the request in failure messages.
     label: String,
 }
 
@@ -65,7 +67,7 @@ struct Sighting {
     audit_id: String,
 }
 
-/// The revisions just before the Secret existed, and while it had its old value.
+/// Two store revisions: one just before the Secret was created, and one at which it had its old value.
 struct Revisions {
     empty: i64,
     old: i64,
@@ -141,7 +143,8 @@ fn failures(sightings: &[Sighting], audit_log: &str) -> Vec<String> {
             failures.push(format!("{phase:?}: no audit record of {user} reading {marker} by {label}"));
         }
     }
-    // Positive controls: the generated requests are valid, and do find what a user may read.
+    // Positive controls: the generated requests are valid and return the data that the user is allowed to
+    // read.
     let past = ["/at/", "/history?", "/diff?", "=Exact", "continue=", "watch=", "DELETE", "/List", "/Watch"];
     let present = ["GET /api", "PATCH", "watch=", "/Get", "/List", "/Watch", "/Patch", "/Batch"];
     for (phase, marker, routes) in [(Phase::Replaced, OLD, &past[..]), (Phase::Purged, CURRENT, &present[..])]
@@ -233,7 +236,7 @@ async fn plant(access: &Access) -> Revisions {
     Revisions { empty, old }
 }
 
-/// Writes are dry runs, so that all requests see the same state.
+/// Generates the probe requests. Writes are dry runs, so that all requests see the same state.
 async fn probes(api: &apiserver::Handle, revisions: &Revisions) -> Vec<Probe> {
     let (access, old) = (api.access(), revisions.old);
     let root = access.json(&admin(), Method::GET, "/", None).await.unwrap();
@@ -261,7 +264,7 @@ async fn probes(api: &apiserver::Handle, revisions: &Revisions) -> Vec<Probe> {
         }
         probes.push(get(&format!("{path}?version=v1&resource=secrets&namespace=shop&all=true&q=db")));
     }
-    // Last, because one of them signs out.
+    // The console routes come last, because one of them signs out.
     probes.extend(console::routes().map(|(method, path)| rest(method.parse().unwrap(), path, "")));
     probes
 }
@@ -345,7 +348,7 @@ fn grpc_frame(message: &[u8]) -> Bytes {
     [&[0][..], &length[..], message].concat().into()
 }
 
-/// Fills the fields of a message by their names. There is one message for each alternative of a `oneof`.
+/// Builds messages by filling in fields by name, one message per `oneof` alternative.
 fn messages(descriptor: &MessageDescriptor, values: &Value) -> Vec<Value> {
     let (mut common, mut alternatives) = (json!({}), Vec::new());
     for field in descriptor.fields().filter(|field| field.name() != "fence") {

@@ -1,4 +1,5 @@
-//! The store has no RBAC or audit log for Kubernetes users, so its ports must refuse them all, and it must hold only ciphertext.
+//! The store has no RBAC or audit log for Kubernetes users, so its ports must reject all such users, and it
+//! must hold only ciphertext.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +20,7 @@ async fn c9_no_rpc_of_the_store_leaks_a_secret() {
     let reservations = [reserve_port(), reserve_port()];
     let [etcd, peer] = reservations.each_ref().map(|socket| socket.local_addr().unwrap());
     let builder = ControlPlane::builder().in_memory().crd(work_definition()).configure(|options| {
-        // A server in memory encrypts only if it has a directory for its keys.
+        // An in-memory server encrypts data only if it has a key directory.
         options.pki_dir = Some(dir.path().to_owned());
         (options.listen_etcd, options.listen_peer) = (Some(etcd), Some(peer));
     });
@@ -73,7 +74,8 @@ fn rpcs() -> BTreeSet<String> {
     paths
 }
 
-/// A socket that never listens. The store can bind its port, but the kernel assigns it to no other program.
+/// Reserves a port with a socket that never listens. The store can bind the port, but the kernel will not
+/// assign it to another process.
 fn reserve_port() -> TcpSocket {
     let socket = TcpSocket::new_v4().unwrap();
     socket.set_reuseaddr(true).unwrap();

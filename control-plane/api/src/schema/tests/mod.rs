@@ -1,4 +1,4 @@
-//! What the table promises to the modules that interpret it.
+//! Tests for the schema table.
 
 mod custom;
 mod decode;

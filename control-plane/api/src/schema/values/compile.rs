@@ -1,4 +1,4 @@
-//! From the JSON of a schema to [`Node`]s.
+//! Compiles a JSON schema into [`Node`]s.
 
 use std::cell::RefCell;
 
@@ -15,7 +15,7 @@ impl Validator {
     /// Compiles an `openAPIV3Schema`.
     pub fn new(schema: &Value) -> Result<Self, SchemaError> {
         let mut root = node(schema, &mut Vec::new(), &RefCell::default())?;
-        // What every object has is judged as metadata is.
+        // `apiVersion` and `kind` are validated together with the metadata.
         root.properties.retain(|(name, _)| !matches!(name.as_str(), "apiVersion" | "kind"));
         Ok(Self { root })
     }

@@ -1,4 +1,5 @@
-//! Formats of strings: those that Kubernetes knows (k8s.io/kube-openapi pkg/validation/strfmt). Others say nothing.
+//! The string formats that Kubernetes validates (k8s.io/kube-openapi pkg/validation/strfmt). Unknown formats
+//! are ignored.
 
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
@@ -26,10 +27,10 @@ patterns! {
     TIME "^([0-9]{2}):([0-9]{2}):([0-9]{2})(.[0-9]+)?(z|([+-][0-9]{2}:[0-9]{2}))$";
 }
 
-/// Whether a text has a format.
+/// Checks a string against a format.
 type Test = fn(&str) -> bool;
 
-/// Formats by their names without dashes, as upstream compares them.
+/// Format validators by name. Names omit dashes, which upstream ignores when comparing them.
 static FORMATS: &[(&str, Test)] = &[
     ("bsonobjectid", |text| text.len() == 24 && text.bytes().all(|byte| byte.is_ascii_hexdigit())),
     ("byte", |text| base64::engine::general_purpose::STANDARD.decode(text).is_ok()),
@@ -64,12 +65,12 @@ fn find(format: &str) -> Option<fn(&str) -> bool> {
     FORMATS.iter().find(|(name, _)| *name == plain).map(|(_, holds)| *holds)
 }
 
-/// Whether a format means anything for a string.
+/// Whether `format` is a supported string format.
 pub fn is_known(format: &str) -> bool {
     find(format).is_some()
 }
 
-/// Whether a text has a format; one that is not known fits everything.
+/// Whether `text` conforms to `format`. An unknown format accepts any string.
 pub(super) fn matches(format: &str, text: &str) -> bool {
     find(format).is_none_or(|holds| holds(text))
 }
@@ -120,7 +121,7 @@ fn is_rgb(text: &str) -> bool {
     RGB_COLOR.captures(text).is_some_and(|found| (1..=3).all(|at| found[at].parse::<u8>().is_ok()))
 }
 
-/// What may stand in a request line: an absolute URI or an absolute path.
+/// Accepts an absolute URI or an absolute path, as in an HTTP request line.
 fn is_uri(text: &str) -> bool {
     let scheme = text.split_once(':').is_some_and(|(scheme, _)| {
         scheme.starts_with(|letter: char| letter.is_ascii_alphabetic())

@@ -1,21 +1,21 @@
-//! JSON to CBOR.
+//! Transcodes JSON to CBOR.
 
 use api::schema::{ParseError, parse_json};
 use serde_json::{Map, Number, Value};
 
 use super::{ARRAY, BYTES, FALSE, FLOAT_64, MAP, NEGATIVE, NULL, TRUE, UNSIGNED};
 
-/// The tag 55799, by which clients know that a document is CBOR.
+/// The self-described CBOR tag (55799), which lets clients recognize the format.
 const SELF_DESCRIBED: [u8; 3] = [0xd9, 0xd9, 0xf7];
 
-/// A whole document.
+/// Transcodes a JSON document to self-described CBOR.
 pub fn from_json(json: &[u8]) -> Result<Vec<u8>, ParseError> {
     let mut out = SELF_DESCRIBED.to_vec();
     put_json(&mut out, json)?;
     Ok(out)
 }
 
-/// One event of a watch.
+/// Encodes one watch event.
 pub(in crate::rest) fn watch_event(kind: &str, object: &[u8]) -> Result<Vec<u8>, ParseError> {
     let mut out = SELF_DESCRIBED.to_vec();
     put_head(&mut out, MAP, 2);
@@ -27,7 +27,8 @@ pub(in crate::rest) fn watch_event(kind: &str, object: &[u8]) -> Result<Vec<u8>,
     Ok(out)
 }
 
-/// The beginning of a document that has these fields, and last an array `name` whose `count` items are to follow.
+/// Encodes the start of a list: `fields`, then the header of an array `name` with `count` items, which the
+/// caller appends.
 pub(in crate::rest) fn list_head(fields: &Map<String, Value>, name: &str, count: usize) -> Vec<u8> {
     let mut out = SELF_DESCRIBED.to_vec();
     put_head(&mut out, MAP, fields.len() as u64 + 1);
@@ -37,14 +38,14 @@ pub(in crate::rest) fn list_head(fields: &Map<String, Value>, name: &str, count:
     out
 }
 
-/// Appends one item.
+/// Appends a JSON value as one CBOR data item.
 pub(in crate::rest) fn put_json(out: &mut Vec<u8>, json: &[u8]) -> Result<(), ParseError> {
     out.reserve(json.len());
     put_value(out, &parse_json(json)?.value);
     Ok(())
 }
 
-/// The depth is bounded by the parser of JSON.
+/// Appends a value. The JSON parser has already bounded the recursion depth.
 fn put_value(out: &mut Vec<u8>, value: &Value) {
     match value {
         Value::Null => out.push(NULL),
@@ -69,7 +70,7 @@ fn put_fields(out: &mut Vec<u8>, fields: &Map<String, Value>) {
     }
 }
 
-/// An integer beyond 63 bits becomes a float, as it does when Go reads JSON.
+/// Appends a number. An integer outside the `i64` range becomes a float, as when Go decodes JSON.
 fn put_number(out: &mut Vec<u8>, number: &Number) {
     match number.as_i64() {
         Some(whole) if whole < 0 => put_head(out, NEGATIVE, whole.unsigned_abs() - 1),
@@ -86,7 +87,7 @@ fn put_string(out: &mut Vec<u8>, text: &str) {
     out.extend_from_slice(text.as_bytes());
 }
 
-/// The major type, and its argument in as few bytes as possible.
+/// Appends a major type and its argument in the shortest encoding.
 fn put_head(out: &mut Vec<u8>, major: u8, argument: u64) {
     let bytes = argument.to_be_bytes();
     let (low_bits, width) = match argument {

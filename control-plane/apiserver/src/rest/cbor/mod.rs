@@ -1,13 +1,14 @@
-//! CBOR (RFC 8949) as Kubernetes speaks it, by transcoding: a body becomes JSON before anybody reads it, and an answer is made from JSON.
+//! Kubernetes' CBOR (RFC 8949) encoding, implemented by transcoding requests to JSON and responses from JSON.
 //!
 //! | JSON | written as | also read from |
 //! |---|---|---|
-//! | string, name of a field | byte string | text string |
-//! | bytes, which are base64 | byte string of that base64 | byte string of the bytes under the tag 22 |
-//! | number | shortest integer, or a float of 64 bits | floats of 16 and 32 bits |
-//! | array, object | of definite length | of indefinite length |
+//! | string or field name | byte string | text string |
+//! | bytes (base64) | byte string of the base64 text | raw byte string with tag 22 |
+//! | number | shortest integer, or 64-bit float | 16-bit and 32-bit floats |
+//! | array, object | definite length | indefinite length |
 //!
-//! client-go decodes base64 in a byte string without a tag when its field holds bytes. So nothing here needs a schema.
+//! client-go base64-decodes an untagged byte string if the target field holds bytes, so transcoding needs no
+//! schema.
 
 mod decode;
 mod encode;
@@ -20,10 +21,10 @@ pub(super) use encode::{list_head, put_json, watch_event};
 
 /// The media type of objects and lists.
 pub const MEDIA_TYPE: &str = "application/cbor";
-/// The media type of watches: one event after the other (RFC 8742).
+/// The media type of watches: a CBOR sequence of events (RFC 8742).
 pub const SEQUENCE_MEDIA_TYPE: &str = "application/cbor-seq";
 
-// The major types, which are the three high bits of the first byte of an item.
+// CBOR major types, stored in the top three bits of an item's first byte.
 const UNSIGNED: u8 = 0;
 const NEGATIVE: u8 = 1;
 const BYTES: u8 = 2;
@@ -32,7 +33,7 @@ const ARRAY: u8 = 4;
 const MAP: u8 = 5;
 const TAG: u8 = 6;
 
-// First bytes of the last major type.
+// Initial bytes of major type 7: simple values, floats and the break code.
 const FALSE: u8 = 0xf4;
 const TRUE: u8 = 0xf5;
 const NULL: u8 = 0xf6;

@@ -44,7 +44,7 @@ pub(super) fn missing(claim: &Value, context: &Context<'_>) -> Option<String> {
     })
 }
 
-/// The backup state of a claim's volume, or `None` if that is not a local volume.
+/// Returns the backup state of a claim's volume, or `None` if the volume is not local.
 fn state(claim: &Value, context: &Context<'_>) -> Option<Value> {
     let volume = read(context, Kind::VOLUME, &claim["spec"]["volumeName"])?;
     let is_local = annotation(&volume, "pv.kubernetes.io/provisioned-by") == Some("kontiki.io/local");

@@ -1,4 +1,4 @@
-//! Rules that report a false status condition.
+//! Rules that report status conditions set to `False`.
 
 use serde_json::Value;
 
@@ -50,7 +50,7 @@ fn failing<'a>(status: &'a Value, types: &'static [&'static str]) -> impl Iterat
         .filter(move |it| it["status"] == "False" && types.contains(&text(&it["type"])))
 }
 
-/// Whether a condition has lasted longer than pods take to start.
+/// Returns whether a condition has lasted longer than the pod startup grace period.
 fn persists(condition: &Value, object: &Value, context: &Context<'_>) -> bool {
     let since = time(&condition["lastTransitionTime"]).or(time(&object["metadata"]["creationTimestamp"]));
     age_s(since, context.now) >= START_GRACE_S

@@ -1,4 +1,5 @@
-//! The table of rules for misconfigured objects: Services, Ingresses, claims, autoscalers, API extensions and custom resources.
+//! The table of rules for misconfigured objects: Services, Ingresses, claims, autoscalers, API extensions and
+//! custom resources.
 
 mod backups;
 mod conditions;
@@ -25,14 +26,14 @@ type Check = fn(&Value, &Context<'_>) -> Option<String>;
 
 pub(super) struct Rule {
     reason: &'static str,
-    /// Follows the name of the object in the summary.
+    /// The text that follows the object name in the summary.
     predicate: &'static str,
     check: Check,
-    /// Only objects whose JSON contains this are parsed.
+    /// A substring used as a prefilter: only objects whose JSON contains it are parsed.
     marker: &'static str,
-    /// The other kinds that the cause discloses.
+    /// Other kinds about which the reported cause reveals information.
     reads: &'static [Kind],
-    /// The reason of the Events that add detail.
+    /// The `reason` to match when looking up Events for more detail.
     event: Option<&'static str>,
 }
 
@@ -40,7 +41,8 @@ const FALSE: &str = r#""status":"False""#;
 const BOUND: &str = r#""phase":"Bound""#;
 const PENDING: &str = r#""phase":"Pending""#;
 
-/// The rules of the built-in kinds. For each object, a caller sees the first finding that it is authorized for.
+/// The rules for built-in kinds. For each object, a caller gets the first finding that the caller is
+/// authorized to see.
 pub(super) const BUILT_IN: &[(Kind, &[Rule])] = &[
     (Kind::SERVICE, SERVICE),
     (Kind::INGRESS, INGRESS),
@@ -99,7 +101,7 @@ impl Rule {
     }
 }
 
-/// What the rules know besides the object that they check.
+/// Cluster state available to rules in addition to the object being checked.
 pub(super) struct Context<'a> {
     objects: &'a dyn Objects,
     services: services::Index,

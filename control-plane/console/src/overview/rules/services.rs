@@ -20,14 +20,15 @@ use crate::overview::{
 
 type Labels = Arc<[(String, String)]>;
 
-/// Labels that controllers add to pods, and that templates therefore lack.
+/// Labels that controllers add to pods. They do not appear in pod templates.
 const GENERATED_LABELS: [&str; 2] = ["statefulset.kubernetes.io/pod-name", "apps.kubernetes.io/pod-index"];
 
-/// A Service for a workload that is scaled to zero, or whose pods are pending, is not a mistake.
+/// Checks a Service's selector. A Service is not reported if its workload is scaled to zero or its pods are
+/// pending.
 pub(super) fn selector(service: &Value, context: &Context<'_>) -> Option<String> {
     let selector = service["spec"]["selector"].as_object()?;
     let backend = context.services.get(namespace(service), text(&service["metadata"]["name"]))?;
-    // Operators create Services for roles that may be vacant, such as the replicas of a database.
+    // Operators create Services for roles that may have no pods, such as database replicas.
     let is_managed = service["metadata"]["ownerReferences"][0].is_object();
     if backend.has_endpoints || backend.is_external || is_managed || selector.is_empty() {
         return None;
@@ -48,7 +49,8 @@ pub(super) fn selector(service: &Value, context: &Context<'_>) -> Option<String>
     Some(format!("No pod has the labels {}.", pairs.join(",")))
 }
 
-/// Only named ports are checked: a container need not declare the numbers that it listens on.
+/// Checks named target ports. Numeric ports are skipped, because a container need not declare the ports that
+/// it listens on.
 pub(super) fn target_port(service: &Value, context: &Context<'_>) -> Option<String> {
     let backend = context.services.get(namespace(service), text(&service["metadata"]["name"]))?;
     if !backend.has_endpoints || service["spec"]["selector"].is_null() {
@@ -84,10 +86,10 @@ fn pod_labels(objects: &dyn Objects, namespace: &str) -> HashSet<Labels> {
         .collect()
 }
 
-/// The ports and endpoints of all Services, parsed once however many objects refer to them.
+/// An index of all Services' ports and endpoints, so that each Service is parsed only once.
 pub(super) struct Index {
     backends: HashMap<(String, String), Backend>,
-    /// By namespace: how many selectors were checked, and the labels that they can match.
+    /// Maps each namespace to the number of selectors checked and the label sets available for matching.
     candidates: RefCell<HashMap<String, (usize, HashSet<Labels>)>>,
 }
 
@@ -154,7 +156,7 @@ impl Index {
 }
 
 impl Backend {
-    /// Takes the name or the number of a port.
+    /// Returns whether the Service has a port with this name or number. Always true for an external Service.
     pub(super) fn has_port(&self, port: &Value) -> bool {
         self.is_external || self.ports.contains(&port.to_string())
     }

@@ -1,4 +1,4 @@
-//! Each rule against a small, fixed set of objects.
+//! Tests each rule against a small, fixed set of objects.
 
 use std::sync::Arc;
 
@@ -35,7 +35,8 @@ fn encoded(name: &str, mut object: Value) -> Arc<Encoded> {
     Arc::new(encoded)
 }
 
-/// Checks that an object is reported with a cause from `grace_s` on and no earlier, or never if the cause is empty.
+/// Asserts that the object is reported with `cause` once `grace_s` has elapsed, but not before. An empty
+/// `cause` asserts that it is never reported.
 #[track_caller]
 fn check(rules: &[Rule], name: &str, object: Value, grace_s: i64, cause: &str) {
     let app = |app: &str| json!({"metadata": {"labels": {"app": app}}});

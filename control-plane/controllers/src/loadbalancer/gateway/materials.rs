@@ -1,4 +1,4 @@
-//! The Secrets and ConfigMaps that Gateways name. Of all others only the metadata are kept.
+//! Caches the Secrets and ConfigMaps that Gateways reference. For all others, only metadata is cached.
 
 use std::{
     cell::RefCell,
@@ -14,7 +14,7 @@ use routes::material::{Lookup, Material, Source};
 
 use crate::bare::{self, BareCache};
 
-/// What the last pass read; nothing for an object that did not exist.
+/// The objects read by the last reconcile. `None` marks a missing object.
 type MaterialCache = BTreeMap<Source, Option<Arc<Material>>>;
 
 pub(super) struct Materials {
@@ -25,7 +25,7 @@ pub(super) struct Materials {
 }
 
 impl Materials {
-    /// Asks for a pass whenever a Secret or ConfigMap changes.
+    /// Creates the cache, and triggers a reconcile whenever a Secret or ConfigMap changes.
     pub fn new(context: &Context, queue: &Queue<()>) -> Self {
         let [secrets, config_maps] = ["secrets", "configmaps"].map(|resource| {
             let (informer, queue) = (
@@ -38,7 +38,7 @@ impl Materials {
         Self { client: context.client.clone(), secrets, config_maps, known: Mutex::default() }
     }
 
-    /// Runs `plan` to learn what it reads, reads that, and runs it again until it has all that it asks for.
+    /// Runs `plan` repeatedly, fetching the objects that it looks up, until no lookup is missing.
     pub async fn with<T>(&self, plan: impl Fn(Lookup<'_>) -> T) -> Result<T, Error> {
         let mut known = self.known.lock().clone();
         let mut current = MaterialCache::new();
@@ -55,7 +55,7 @@ impl Materials {
         }
     }
 
-    /// Asks the server only for what has changed.
+    /// Returns `known` if it is up to date, and otherwise fetches the object.
     async fn read(
         &self,
         source: &Source,
@@ -81,7 +81,7 @@ impl Materials {
     }
 }
 
-/// Plans with what is known, and answers what else was asked for.
+/// Runs `plan` against the cache, and returns its result and the cache misses.
 fn attempt<T>(plan: &impl Fn(Lookup<'_>) -> T, known: &MaterialCache) -> (T, BTreeSet<Source>) {
     let missing = RefCell::new(BTreeSet::new());
     let planned = plan(&|source| {

@@ -1,4 +1,5 @@
-//! Keeps a node from obeying a cluster that is not its own, or that has given its Node to another machine.
+//! Prevents a node from acting on the state of a different cluster, or of a cluster in which another machine
+//! has taken over its Node object.
 
 use std::{
     path::{Path, PathBuf},
@@ -34,18 +35,20 @@ use crate::{
 };
 
 pub(super) const FILE: &str = "cluster-id";
-/// How many restores a node remembers.
+/// Maximum number of restore generations that a node records.
 const GENERATIONS_MAX: usize = 16;
 
-/// Checks that `api` is the cluster of the node with this directory, and that the Node has not moved away.
+/// Checks that `api` is the cluster recorded in `data_dir`, and that the Node has not moved to another
+/// machine.
 ///
-/// Returns the new content of `cluster-id`: the cluster's ID, and the generations that the node has followed, the newest first.
+/// Returns the new contents of `cluster-id`: the cluster ID and the restore generations that the node has
+/// accepted, newest first.
 #[boxed]
 pub async fn verify(api: &Client, data_dir: &Path, name: &str) -> Result<String, Error> {
     let (namespace, node) = tokio::join!(api.get::<Namespace>("", "kube-system"), api.find::<Node>("", name));
     let file = data_dir.join(FILE);
     let record = follow(&read(&file)?.unwrap_or_default(), &namespace?, &file)?;
-    // A lower generation is that of a restored or recreated Node.
+    // A lower generation is allowed: it indicates a restored or recreated Node.
     if node?.as_ref().map_or(0, generation) > Record::read(data_dir)?.generation {
         return Err(Mismatch::Superseded(name.to_owned()).into());
     }
@@ -54,8 +57,10 @@ pub async fn verify(api: &Client, data_dir: &Path, name: &str) -> Result<String,
 
 /// Updates the content of `file` for the cluster with this `kube-system` namespace.
 ///
-/// Generations derive from clocks, so an unknown one is a new restore even if it is lower. A restored namespace has a revision above
-/// its generation, so editing or removing the annotation locks no node out.
+/// Restore generations are derived from clocks, so a generation that the node has not seen indicates a new
+/// restore even if its value is lower. A cluster is rejected as outdated only if the namespace's revision is
+/// below the last accepted generation. A restore raises that revision above the generation, so editing or
+/// removing the generation annotation cannot lock out a node.
 fn follow(record: &str, namespace: &Namespace, file: &Path) -> Result<String, Mismatch> {
     let (metadata, mut words) = (&namespace.metadata, record.split_whitespace());
     let id = metadata.uid.clone().unwrap_or_default();
@@ -74,24 +79,26 @@ fn follow(record: &str, namespace: &Namespace, file: &Path) -> Result<String, Mi
     Ok(followed.iter().take(GENERATIONS_MAX).fold(id, |text, one| format!("{text} {one}")))
 }
 
-/// The API as a node uses it. While [`verify`] fails, it behaves like a server that is down, which stops no pod (invariant N1).
+/// Wraps a node's API connection. While [`verify`] fails, the wrapper reports the API as unavailable. The
+/// node keeps its pods running in that state (invariant N1).
 ///
-/// A change of server ends all watches, so each new list and watch is verified. So is each `NotFound`, which may start a cleanup.
-/// The first cluster that answers becomes the node's.
+/// Verification runs for each new list and watch. This covers a switch to another server, which terminates
+/// all watches. It also runs for each `NotFound` response, because that response may trigger a cleanup. The
+/// first cluster that responds is trusted on first use.
 pub struct Guard {
     api: Client,
     data_dir: PathBuf,
     name: String,
-    /// Whether a verification has succeeded, and none has found a mismatch since.
+    /// Whether a verification has succeeded with no mismatch detected since.
     is_trusted: AtomicBool,
     /// How many verifications have started.
     started: AtomicU64,
-    /// The number and the outcome of the last one that has finished.
+    /// Sequence number and result of the last completed verification.
     last: Mutex<(u64, Result<(), Status>)>,
 }
 
 impl Guard {
-    /// Wraps the connection of the node with this data directory and name.
+    /// Wraps a node's API connection. `data_dir` and `name` identify the node.
     pub fn new(objects: Arc<dyn Objects>, data_dir: &Path, name: &str) -> Self {
         Self {
             api: Client::new(objects),

@@ -1,7 +1,7 @@
 //! Mutual TLS between holders of the shared secret.
 //!
-//! Every replica derives the same Ed25519 key from the secret, presents a self-signed certificate for it, and trusts only that key.
-//! A message is a big-endian `u32` length followed by that many bytes of JSON.
+//! Every replica derives the same Ed25519 key from the secret, presents a self-signed certificate for it, and
+//! trusts only that key. A message is a big-endian `u32` length followed by that many bytes of JSON.
 
 use std::{io, sync::Arc};
 
@@ -21,11 +21,11 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
 use crate::http::Cause;
 
-/// The name in the certificate, and the label of the key derivation.
+/// The name in the certificate, also used as the key derivation label.
 const NAME: &str = "replicas.kontiki.io";
-/// The PKCS #8 encoding of an Ed25519 key, up to its seed (RFC 8410, section 7).
+/// The bytes that precede the seed in a PKCS #8 encoded Ed25519 key (RFC 8410, section 7).
 const PKCS8_PREFIX: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
-/// The largest message holds the cluster's keys, which take a few kilobytes.
+/// Maximum message size. The largest message holds the cluster's keys, which take a few kilobytes.
 const MESSAGE_BYTES_MAX: u32 = 1 << 20;
 
 pub(super) struct Credentials {
@@ -40,7 +40,8 @@ impl Credentials {
         let seed = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes()), NAME.as_bytes());
         let key = PrivateKeyDer::Pkcs8([PKCS8_PREFIX, seed.as_ref()].concat().into());
         let mut params = rcgen::CertificateParams::new([NAME.to_owned()])?;
-        // Explicit, because replicas built with different versions of rcgen must agree on the issuer.
+        // Set the name explicitly, because replicas built with different rcgen versions must agree on the
+        // issuer.
         params.distinguished_name = rcgen::DistinguishedName::new();
         params.distinguished_name.push(rcgen::DnType::CommonName, NAME);
         let certificate = params.self_signed(&rcgen::KeyPair::try_from(&key)?)?.der().clone();

@@ -1,14 +1,16 @@
 //! Forms a cluster from replicas that share a list of peers and a secret.
 //!
-//! A replica with data starts like any other server. A replica without data listens on its peer port, which its store does not use yet,
-//! and reports its status to callers that know the secret. It waits for one of two events:
+//! A replica with data starts like any other server. A replica without data listens on its peer port, which
+//! its store does not use yet, and reports its status to callers that know the secret. It waits for one of
+//! two events:
 //!
-//! - The leader, which polls the listed peers that do not answer Raft, finds it. The leader removes the previous member at that URL, adds
-//!   a new one, and sends the cluster's keys.
-//! - It is first in the list, and *every* replica reports an unused data directory and the same list. It then creates the cluster.
+//! - The leader finds this replica while polling the listed peers that do not respond to Raft. The leader
+//!   removes the previous member at that URL, adds a new one, and sends the cluster keys.
+//! - This replica is first in the peer list, and *every* replica reports an unused data directory and the
+//!   same list. This replica then creates the cluster.
 //!
-//! A replica that has data, or is down, never sends that report, so one surviving disk rules out a second cluster (invariant D2).
-//! Only the process that listens at a member's URL can replace that member.
+//! A replica that has data or is down never reports an unused directory, so a single surviving disk prevents
+//! a second cluster (invariant D2). Only the process listening at a member's URL can replace that member.
 
 mod channel;
 mod formation;
@@ -28,7 +30,7 @@ use crate::{
     options::peer_host,
 };
 
-/// The handshake lets any caller test guesses offline, so a password is not enough.
+/// Minimum secret length. The handshake allows offline guessing, so a password is not enough.
 const SECRET_BYTES_MIN: usize = 32;
 
 /// The configuration that all replicas of a service share.
@@ -47,14 +49,14 @@ pub struct Replicas {
     allows_creation: bool,
 }
 
-/// Why [`Replicas`] cannot be used.
+/// An error in a [`Replicas`] configuration.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum InvalidReplicas {
-    /// A single replica could not tell a lost disk from its first start.
+    /// Fewer than two peers. A single replica cannot distinguish a lost disk from its first start.
     #[error("at least two peers are required; use `create_cluster` for a single server")]
     TooFewPeers,
-    /// The secret could be guessed.
+    /// The shared secret is too short to be secure.
     #[error("the shared secret must have at least 32 characters; generate one with `openssl rand -hex 32`")]
     ShortSecret,
     /// The peer with this name is malformed or repeated.
@@ -63,14 +65,15 @@ pub enum InvalidReplicas {
     /// No peer has this server's name.
     #[error("this server's name {0:?} is not in the list of peers")]
     NotListed(String),
-    /// The host in this server's own peer URL has no address in the family of the service CIDR.
+    /// The host in this server's peer URL does not resolve to an address in the service CIDR's IP family.
     #[error("cannot resolve this server's host name {0}; correct its peer URL or set `advertise`")]
     Unresolved(String),
 }
 
 impl Replicas {
-    /// `peers` lists all replicas, in the same order on each. `secret` is a random string of at least 32 characters, and is as sensitive
-    /// as the cluster's keys. Surrounding whitespace is ignored.
+    /// Creates the configuration. `peers` must list all replicas, in the same order on every replica.
+    /// `secret` is a random string of at least 32 characters, and is as sensitive as the cluster's keys.
+    /// Whitespace around the secret is ignored.
     pub fn new(peers: impl IntoIterator<Item = Peer>, secret: impl AsRef<str>) -> Self {
         Self {
             peers: peers.into_iter().collect(),
@@ -79,14 +82,15 @@ impl Replicas {
         }
     }
 
-    /// Sets whether a cluster is created when no replica has data, which is the default. Turn this off once the cluster exists, so that
-    /// replicas that have lost all their disks wait instead of starting empty.
+    /// Sets whether to create a cluster when no replica has data. Enabled by default. Disable this once the
+    /// cluster exists, so that replicas wait instead of starting empty if all disks are lost.
     #[must_use]
     pub fn allow_creation(self, allows_creation: bool) -> Self {
         Self { allows_creation, ..self }
     }
 
-    /// Validates the configuration, and returns the peer with this name. An empty name stands for the host name.
+    /// Validates the configuration, and returns the peer with this name. An empty name stands for the host
+    /// name.
     pub fn peer(&self, name: &str) -> Result<&Peer, InvalidReplicas> {
         if self.peers.len() < 2 {
             return Err(InvalidReplicas::TooFewPeers);
@@ -106,8 +110,8 @@ impl Replicas {
         found.ok_or(InvalidReplicas::NotListed(name))
     }
 
-    /// Completes the options of a starting replica. Without data, it waits until it is admitted or may create the cluster; the caller
-    /// bounds that wait. Cancel-safe.
+    /// Fills in a replica's startup options. A replica without data waits until it is admitted or may create
+    /// the cluster; the caller must apply a timeout. Cancel-safe.
     #[boxed]
     pub async fn prepare(&self, options: ServerOptions) -> Result<ServerOptions, Error> {
         let own = self.peer(&options.name)?;
@@ -115,7 +119,8 @@ impl Replicas {
         let listen_peer = default_addresses(&mut options, own).await?;
         let has_member = options.data_dir.join("store/member.json").exists();
         if !has_member && lineage::decide(&options.data_dir, true)? == Start::Found {
-            // The permission dates from an earlier start, and the others may have obtained data since.
+            // Discard the permission to create a cluster from an earlier start: other replicas may have data
+            // by now.
             lineage::forget(&options.data_dir)?;
         }
         let has_log = options.data_dir.join("store/raft").exists();
@@ -128,15 +133,19 @@ impl Replicas {
         Ok(options)
     }
 
-    /// Admits waiting replicas whenever this server is the leader. Runs until it is dropped.
+    /// Admits waiting replicas whenever this server is the leader. Runs until the future is dropped.
     #[boxed]
     pub async fn admit(self, members: Members) -> Result<(), Error> {
         Formation::new(&self)?.admit_all(&members).await;
         Ok(())
     }
 
-    /// Waits until most replicas vote, including this one. A replica that started without data must not be ready earlier: a new cluster
-    /// would be created again after losing its only disk, and a rollout would stop the next replica while the quorum depends on it.
+    /// Waits until a majority of the replicas, including this one, are voters.
+    ///
+    /// A replica that started without data must not report readiness before then, for two reasons. A new
+    /// cluster might exist on only one disk, and losing that disk would cause the cluster to be created
+    /// again. A rolling update might also stop the next replica while the quorum still depends on that
+    /// replica.
     #[boxed]
     pub async fn majority(self, member: store::Handle) {
         let voters = || member.raft().status().members.values().filter(|(_, votes)| *votes).count();
@@ -147,7 +156,7 @@ impl Replicas {
     }
 }
 
-/// Derives the addresses that are not set from the replica's peer URL, and returns that of the peer listener.
+/// Derives unset addresses from the replica's peer URL, and returns the peer listen address.
 async fn default_addresses(options: &mut ServerOptions, own: &Peer) -> Result<SocketAddr, InvalidReplicas> {
     let (host, port) = peer_host(&own.url).ok_or_else(|| InvalidReplicas::Peer(own.name.clone()))?;
     let is_ipv4 = options.service_cidr.primary().addr().is_ipv4();

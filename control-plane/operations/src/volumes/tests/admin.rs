@@ -1,4 +1,4 @@
-//! An administrator's requests against the controller.
+//! Tests of administrator requests against the volume controller.
 
 use client::{
     volume_backups::{Request, Verb},

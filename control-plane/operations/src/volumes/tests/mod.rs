@@ -1,4 +1,4 @@
-//! The controller against a fake API. Each test acts as the nodes.
+//! Tests of the volume controller against a fake API. The tests simulate the nodes.
 
 mod admin;
 mod repository;
@@ -103,7 +103,8 @@ impl Cluster {
         self.create::<Pod>(json!({"metadata": metadata, "spec": spec})).await;
     }
 
-    /// Runs a new leader until it has nothing to do, so that every step also tests a takeover.
+    /// Runs the controller in a new leadership term until it is idle, so that every step also tests a leader
+    /// failover.
     async fn run(&mut self) {
         std::mem::take(&mut self.term).cancel();
         let context = Context::new(self.objects.clone(), "test", self.term.clone());
@@ -122,7 +123,7 @@ impl Cluster {
         self.client.list("", "").await.unwrap()
     }
 
-    /// Finishes the only task, which must be this node's. A backup creates the snapshot `id`.
+    /// Finishes the only task, which must be assigned to `node`. A backup task creates the snapshot `id`.
     async fn finish(&mut self, node: &str, phase: Phase, id: &str) -> Action {
         let [mut task] = <[VolumeTask; 1]>::try_from(self.tasks().await).unwrap();
         assert_eq!(task.spec.node_name, node, "{task:?}");
@@ -162,7 +163,7 @@ impl Cluster {
     }
 }
 
-/// The node of each task of a move, and the snapshot that it creates.
+/// The tasks of a move, as (node, created snapshot).
 const MOVE: [(&str, &str); 6] = [("a", "live"), ("b", ""), ("a", "final"), ("b", ""), ("b", ""), ("a", "")];
 
 fn restore(snapshot: &str) -> Action {

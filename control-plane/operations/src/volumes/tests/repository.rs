@@ -1,4 +1,4 @@
-//! Access to a repository, and its retention.
+//! Tests of repository access control and backup retention.
 
 use std::collections::BTreeSet;
 

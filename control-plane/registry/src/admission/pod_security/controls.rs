@@ -1,4 +1,4 @@
-//! The table of controls, and what all those of a standard together say of a pod.
+//! The table of Pod Security controls, and the evaluation of a pod against a standard.
 
 use super::{
     baseline,
@@ -11,21 +11,21 @@ use super::{
 };
 use crate::strategy::rules::text;
 
-/// What a control forbids in a pod, by the rules of a minor version.
+/// Checks a pod against one control at the given minor version.
 type Check = fn(Pod<'_>, u64) -> Option<Finding>;
-/// Whether a pod is let off.
+/// Whether a pod is exempt from a control.
 type Exempt = fn(Pod<'_>) -> bool;
 
 /// One control of the Pod Security Standards.
 struct Control {
-    /// Upstream's name, by which the table is sorted: so are the messages.
+    /// The upstream check ID. It determines the order of the table and of the messages.
     id: &'static str,
     level: Level,
-    /// The checks, each with the minor version it came with.
+    /// The checks, each with the minor version that introduced it.
     versions: &'static [(u64, Check)],
-    /// Pods that are let off, and the minor version since which they are.
+    /// An exemption, with the minor version that introduced it.
     spared: Option<(u64, Exempt)>,
-    /// The control of `baseline` that is a weaker form of this one.
+    /// The ID of the weaker `baseline` control that this one overrides.
     replaces: &'static str,
 }
 
@@ -33,12 +33,12 @@ const fn control(level: Level, id: &'static str, versions: &'static [(u64, Check
     Control { id, level, versions, spared: None, replaces: "" }
 }
 
-/// Nothing of Linux can be set in a pod for Windows.
+/// Windows pods cannot set Linux-specific fields.
 fn is_for_windows(pod: Pod<'_>) -> bool {
     text(pod.spec, "/os/name") == "windows"
 }
 
-/// Root in a user namespace is nobody outside.
+/// Root in a user namespace is unprivileged on the host.
 fn has_user_namespace(pod: Pod<'_>) -> bool {
     flag(pod.spec, "hostUsers") == Some(false)
 }
@@ -96,7 +96,7 @@ static CONTROLS: [Control; 19] = [
 ];
 
 impl Control {
-    /// The check that holds in a version of a level.
+    /// Returns the check that applies at the given level and version, if any.
     fn check(&self, standard: Standard) -> Option<Check> {
         let minor = standard.version.minor();
         let known = self.versions.iter().rev().find(|(since, _)| *since <= minor);
@@ -104,12 +104,12 @@ impl Control {
     }
 }
 
-/// What a standard says of a pod.
+/// The result of evaluating a pod against a standard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Verdict(Vec<Finding>);
 
 impl Verdict {
-    /// Asks all controls of the standard.
+    /// Evaluates every control of the standard.
     pub(super) fn of(standard: Standard, pod: Pod<'_>) -> Self {
         if standard.level == Level::Privileged {
             return Self::default();
@@ -129,12 +129,13 @@ impl Verdict {
         self.0.is_empty()
     }
 
-    /// `privileged, hostPort`: the same for all pods that do the same.
+    /// Returns the short reasons, such as `privileged, hostPort`. Pods with the same violations produce the
+    /// same text.
     pub(super) fn reasons(&self) -> String {
         self.0.iter().map(|finding| &*finding.reason).collect::<Vec<_>>().join(", ")
     }
 
-    /// `privileged (container "a" must not ...), hostPort (...)`.
+    /// Returns the reasons with details, such as `privileged (container "a" must not ...), hostPort (...)`.
     pub(super) fn details(&self) -> String {
         let shown = |finding: &Finding| match finding.detail.as_str() {
             "" => finding.reason.to_string(),

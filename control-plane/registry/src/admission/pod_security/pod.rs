@@ -1,4 +1,4 @@
-//! A pod as the controls look at it, and the words in which they speak of what they find.
+//! Pod accessors and message formatting shared by the controls.
 
 use std::borrow::Cow;
 
@@ -7,14 +7,14 @@ use serde_json::Value;
 
 use crate::strategy::rules::{items, text};
 
-/// A pod, or the template of one.
+/// A pod or pod template.
 #[derive(Clone, Copy)]
 pub(super) struct Pod<'a> {
     metadata: Option<&'a Value>,
     pub(super) spec: &'a Value,
 }
 
-/// Where the resources that make pods have their template, in upstream's list.
+/// The pod template path of each workload resource that upstream checks.
 const TEMPLATES: [(&str, &str, &str); 9] = [
     ("", "pods", ""),
     ("", "podtemplates", "/template"),
@@ -28,7 +28,7 @@ const TEMPLATES: [(&str, &str, &str); 9] = [
 ];
 
 impl<'a> Pod<'a> {
-    /// The pod that objects of this resource are or make.
+    /// Extracts the pod or pod template from an object, if its resource has one.
     pub(super) fn of(group: &str, plural: &str, object: &'a Value) -> Option<Self> {
         let (_, _, pointer) = TEMPLATES.iter().find(|(of, name, _)| (*of, *name) == (group, plural))?;
         let pod = object.at(pointer)?;
@@ -41,7 +41,7 @@ impl<'a> Pod<'a> {
         lists.into_iter().flat_map(move |list| items(self.spec.get(list)))
     }
 
-    /// The names of the containers for which something holds.
+    /// Returns the names of the containers that match the predicate.
     pub(super) fn containers_that(self, mut holds: impl FnMut(&'a Value) -> bool) -> Vec<&'a str> {
         self.containers()
             .filter(|&container| holds(container))
@@ -55,7 +55,8 @@ impl<'a> Pod<'a> {
         annotations.map(|(key, value)| (key.as_str(), value.as_str().unwrap_or("")))
     }
 
-    /// Who has a security context for which something holds: `pod`, `containers "a", "b"`. The pod is asked first.
+    /// Describes the pod and containers whose security context matches the predicate, such as `pod` and
+    /// `containers "a", "b"`. The pod is checked first.
     pub(super) fn setters(self, mut holds: impl FnMut(&'a Value) -> bool) -> Vec<String> {
         let mut setters = Vec::new();
         if object(self.spec, "securityContext").is_some_and(&mut holds) {
@@ -70,22 +71,22 @@ impl<'a> Pod<'a> {
     }
 }
 
-/// A field that is an object.
+/// Returns the field if it is an object.
 pub(super) fn object<'a>(parent: &'a Value, field: &str) -> Option<&'a Value> {
     parent.get(field).filter(|value| value.is_object())
 }
 
-/// A field that is true or false.
+/// Returns the field if it is a boolean.
 pub(super) fn flag(parent: &Value, field: &str) -> Option<bool> {
     parent.get(field)?.as_bool()
 }
 
-/// What a control forbids.
+/// A violation of one control.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Finding {
-    /// In a word or two, the same for all pods.
+    /// A short reason that does not depend on the pod.
     pub(super) reason: Cow<'static, str>,
-    /// Who does it in this pod.
+    /// The offending containers or fields of this pod.
     pub(super) detail: String,
 }
 
@@ -95,7 +96,7 @@ impl Finding {
     }
 }
 
-/// `container "a"`, `containers "a", "b"`.
+/// Formats a noun with names: `container "a"` or `containers "a", "b"`.
 pub(super) fn named(noun: &str, names: &[&str]) -> String {
     format!("{} {}", plural(noun, names.len()), quoted(names.iter().copied()))
 }
@@ -104,7 +105,7 @@ pub(super) fn plural(noun: &str, count: usize) -> String {
     if count == 1 { noun.to_owned() } else { format!("{noun}s") }
 }
 
-/// `"a", "b"`.
+/// Formats a quoted, comma-separated list: `"a", "b"`.
 pub(super) fn quoted<'a>(words: impl IntoIterator<Item = &'a str>) -> String {
     let words: Vec<String> = words.into_iter().map(|word| format!("\"{word}\"")).collect();
     words.join(", ")

@@ -1,4 +1,4 @@
-//! The controls that the level `restricted` adds: pods follow today's best practice.
+//! The additional `restricted` controls, which enforce pod hardening best practices.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use super::{
 };
 use crate::strategy::rules::{items, text};
 
-/// Volumes that are part of the pod or were given to its namespace.
+/// Allowed volume types, which belong to the pod or were granted to its namespace.
 const VOLUMES: [&str; 9] = [
     "configMap",
     "csi",
@@ -23,7 +23,7 @@ const VOLUMES: [&str; 9] = [
     "projected",
     "secret",
 ];
-/// All others that the API has.
+/// All other volume types in the API.
 const RESTRICTED_VOLUMES: [&str; 21] = [
     "hostPath",
     "gcePersistentDisk",
@@ -113,7 +113,7 @@ pub(super) fn run_as_user(pod: Pod<'_>, _: u64) -> Option<Finding> {
         .then(|| Finding::new("runAsUser=0", format!("{} must not set runAsUser=0", setters.join(" and "))))
 }
 
-/// As `baseline` has it, and somebody must set a profile.
+/// Runs the `baseline` seccomp check, and also requires a profile on the pod or on every container.
 pub(super) fn seccomp_set(pod: Pod<'_>, minor: u64) -> Option<Finding> {
     if let Some(finding) = seccomp(pod, minor) {
         return Some(finding);

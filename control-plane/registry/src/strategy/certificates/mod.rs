@@ -1,5 +1,5 @@
-//! ClusterTrustBundles, PodCertificateRequests, and the sources of projected volumes that name them. The rules and limits are those of
-//! `pkg/apis/certificates/validation`. This file has what they share.
+//! Shared validation for ClusterTrustBundles, PodCertificateRequests and their projected volume sources.
+//! Rules and limits follow `pkg/apis/certificates/validation`.
 
 mod pod_request;
 pub(super) mod projection;
@@ -14,17 +14,18 @@ use super::rules::{annotations, entries};
 pub(super) use pod_request::PodRequest;
 pub(super) use trust_bundle::TrustBundle;
 
-/// The shortest life of a pod's certificate, in seconds.
+/// Minimum lifetime of a pod certificate in seconds.
 const LIFETIME_MIN_S: i64 = 3600;
 
-/// The longest life that may be asked of a signer: a day of Kubernetes' own, 91 days of others.
+/// Returns the maximum certificate lifetime in seconds: one day for `kubernetes.io` signers, and 91 days for
+/// others.
 fn lifetime_max_s(signer: &str) -> i64 {
     let domain = signer.split('/').next().unwrap_or_default();
     let is_own = domain == "kubernetes.io" || domain.ends_with(".kubernetes.io");
     if is_own { 86_400 } else { 91 * 86_400 }
 }
 
-/// What the author of a pod tells the signer: annotations whose keys all have a domain.
+/// Validates the user annotations passed to the signer. Every key needs a domain prefix.
 fn user_annotations(path: &str, all: Option<&Value>, causes: &mut Vec<Cause>) {
     annotations(path, all, causes);
     for (key, _) in entries(all).filter(|(key, _)| !key.contains('/')) {
@@ -36,7 +37,7 @@ fn user_annotations(path: &str, all: Option<&Value>, causes: &mut Vec<Cause>) {
     }
 }
 
-/// An error about a value that is too large to repeat.
+/// Builds a validation error that omits the large invalid value.
 fn invalid(path: &str, why: &str) -> Cause {
     Cause::invalid(path, &"<value omitted>".into(), why)
 }

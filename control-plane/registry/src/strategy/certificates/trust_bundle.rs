@@ -1,4 +1,4 @@
-//! ClusterTrustBundles: CA certificates, under a name that says whose they are.
+//! ClusterTrustBundles: sets of CA certificates, named after their signer.
 
 use std::collections::HashMap;
 
@@ -45,7 +45,8 @@ impl Strategy for TrustBundle {
     }
 }
 
-/// The bundles of `example.com/ca` are named `example.com:ca:...`, and no others are: a pod may trust one by its name alone.
+/// Validates a bundle name. A name has the prefix `example.com:ca:` if and only if the bundle's signer is
+/// `example.com/ca`, so a pod can trust a bundle by name alone.
 pub(super) fn name(path: &str, name: &str, signer: &str, causes: &mut Vec<Cause>) {
     let mut refuse = |why: &str| causes.push(Cause::invalid(path, &name.into(), why));
     let prefix = if signer.is_empty() { String::new() } else { format!("{}:", signer.replace('/', ":")) };

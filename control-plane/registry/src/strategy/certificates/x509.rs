@@ -1,4 +1,4 @@
-//! What validation needs to know of certificates and of the requests that node agents make for pods.
+//! Parses certificates and pod certificate signing requests for validation.
 
 use aws_lc_rs::signature::{ECDSA_P521_SHA512_ASN1, UnparsedPublicKey};
 use x509_parser::{
@@ -11,19 +11,19 @@ const P256: &str = "1.2.840.10045.3.1.7";
 const P384: &str = "1.3.132.0.34";
 const P521: &str = "1.3.132.0.35";
 
-/// One certificate of a text in PEM.
+/// One certificate from a PEM bundle.
 pub(super) struct Certificate {
     pub(super) der: Vec<u8>,
     pub(super) is_ca: bool,
-    /// With its algorithm, in DER.
+    /// The DER-encoded SubjectPublicKeyInfo.
     pub(super) public_key: Vec<u8>,
-    /// Seconds since 1970.
+    /// The start of validity, in seconds since the Unix epoch.
     pub(super) not_before: i64,
     pub(super) not_after: i64,
     pub(super) dns_names: Vec<String>,
 }
 
-/// All certificates of a text in PEM, which may have no other blocks, and no headers in them.
+/// Parses a PEM bundle. It must contain only certificate blocks, without headers.
 pub(super) fn certificates(pem: &str) -> Result<Vec<Certificate>, String> {
     let read = |(at, der): (usize, &Vec<u8>)| {
         let (_, parsed) = x509_parser::parse_x509_certificate(der)
@@ -48,7 +48,8 @@ pub(super) fn certificates(pem: &str) -> Result<Vec<Certificate>, String> {
     blocks.iter().enumerate().map(read).collect()
 }
 
-/// The public key of a PKCS #10 request in DER, if it is of a type that pods may have and the request is signed with it.
+/// Returns the public key of a DER-encoded PKCS #10 request. Fails if the key type is not allowed for pods or
+/// the signature is invalid.
 pub(super) fn requested_key(der: &[u8]) -> Result<Vec<u8>, &'static str> {
     let Ok(([], request)) = X509CertificationRequest::from_der(der) else {
         return Err("must be a valid PKCS#10 CSR");
@@ -69,7 +70,7 @@ pub(super) fn requested_key(der: &[u8]) -> Result<Vec<u8>, &'static str> {
         _ if key.algorithm.algorithm.to_id_string() == ED25519 => {}
         _ => return Err("unknown public key type; supported types are Ed25519, ECDSA, and RSA"),
     }
-    // The parser cannot verify with this curve.
+    // `x509_parser` cannot verify P-521 signatures.
     let is_signed = if curve == P521 {
         let key = UnparsedPublicKey::new(&ECDSA_P521_SHA512_ASN1, &*key.subject_public_key.data);
         key.verify(info.raw, &request.signature_value.data).is_ok()

@@ -1,7 +1,7 @@
-//! CustomResourceDefinitions: what may be declared, in the words of apiextensions-apiserver
+//! CustomResourceDefinition defaulting and validation, following apiextensions-apiserver
 //! (`pkg/apis/apiextensions/validation`).
 //!
-//! Names that are taken, and the conditions clients wait for, depend on other definitions; see `custom`.
+//! Name conflicts and status conditions depend on other CRDs, and are handled in `custom`.
 
 mod api_approval;
 mod schema;
@@ -19,10 +19,10 @@ use crate::tree::{items_mut, set, set_default};
 pub(crate) use api_approval::Approval;
 pub(crate) use spec::storage_version;
 
-/// Held until every custom resource of the definition is gone.
+/// The finalizer that keeps a CRD until all its custom resources are deleted.
 pub(crate) const CLEANUP: &str = "customresourcecleanup.apiextensions.k8s.io";
 
-/// See the module.
+/// The CustomResourceDefinition strategy.
 pub(super) struct Definition;
 
 impl Strategy for Definition {
@@ -80,7 +80,7 @@ impl Strategy for Definition {
     }
 
     fn validate_update(&self, old: &Value, new: &Value, causes: &mut Vec<Cause>) {
-        // What is stored lies under these names.
+        // These fields are immutable because stored objects depend on them.
         let is_established = items(old.pointer("/status/conditions")).any(|condition| {
             text(condition, "/type") == "Established" && text(condition, "/status") == "True"
         });
@@ -109,7 +109,8 @@ impl Strategy for Definition {
     }
 }
 
-/// Objects may lie in the store in every version that ever was the stored one.
+/// Adds the storage version to `status.storedVersions`, because objects may remain in any former storage
+/// version.
 fn remember_stored(object: &mut Value) {
     let stored = storage_version(object).to_owned();
     set_default(object, &["status", "storedVersions"], json!([]));

@@ -1,5 +1,5 @@
-//! Structural schemas: every field is declared once outside of `allOf`, `anyOf`, `oneOf` and `not`, so that pruning, defaults and merging
-//! know its type.
+//! Structural schemas: every field is declared once outside of `allOf`, `anyOf`, `oneOf` and `not`, so that
+//! pruning, defaults and merging know its type.
 
 use api::{
     GroupVersionKind,
@@ -12,7 +12,8 @@ use serde_json::{Map, Value, json};
 use crate::strategy::rules::{items, text};
 
 const TYPES: [&str; 6] = ["array", "boolean", "integer", "number", "object", "string"];
-/// What a root schema may say when `status` is a subresource, whose schema is then used alone.
+/// The fields allowed at the schema root when the `status` subresource is enabled, since the status schema is
+/// then validated on its own.
 const ROOT_FIELDS: [&str; 22] = [
     "description",
     "type",
@@ -40,7 +41,7 @@ const ROOT_FIELDS: [&str; 22] = [
 const UNSUPPORTED: [&str; 6] =
     ["id", "additionalItems", "patternProperties", "definitions", "dependencies", "$ref"];
 
-/// Where in a schema a node stands.
+/// The position of a node in a schema.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Level {
     Root,
@@ -66,7 +67,7 @@ pub(super) fn validate(path: &str, schema: &Value, has_status: bool, causes: &mu
     if causes.len() > before {
         return;
     }
-    // What cannot be compiled is named last, when nothing better was found.
+    // Report compilation errors only if no more specific error was found.
     if let Err(why) = api::schema::Validator::new(schema) {
         let field = if why.path.is_empty() { path.to_owned() } else { format!("{path}.{}", why.path) };
         causes.push(Cause::invalid(field, &why.value.into(), &why.what));
@@ -136,7 +137,7 @@ fn node(path: &str, schema: &Value, level: Level, may_default: bool, causes: &mu
     extensions(path, schema, causes);
     let skips = is_int_or_string_pattern(schema);
     junctors(path, path, schema, schema, skips, causes);
-    // Our engine knows this escape and Go's does not, so the definition would not be portable.
+    // Go's regex engine does not support this escape, so accepting it would make the CRD non-portable.
     if text(schema, "/pattern").replace(r"\\", "").contains(r"\u") {
         let why = r"must be a valid regular expression, but isn't: invalid escape sequence: `\u`";
         causes.push(Cause::invalid(at("pattern"), &schema["pattern"], why));
@@ -178,7 +179,8 @@ fn of_type(path: &str, schema: &Value, level: Level, causes: &mut Vec<Cause>) {
     }
 }
 
-/// What every object has cannot be declared anew; only names may be restricted.
+/// Validates the schemas of `apiVersion`, `kind` and `metadata`. Root metadata may restrict only `name` and
+/// `generateName`.
 fn metadata(path: &str, name: &str, schema: &Value, level: Level, causes: &mut Vec<Cause>) {
     let wanted = if name == "metadata" { "object" } else { "string" };
     if text(schema, "/type") != wanted {
@@ -303,14 +305,15 @@ fn extensions(path: &str, schema: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-/// The two ways in which generators say again that a value is an integer or a string.
+/// Whether the schema uses one of the two redundant `anyOf` patterns that generators emit for int-or-string.
 fn is_int_or_string_pattern(schema: &Value) -> bool {
     let both = |any: &Value| *any == serde_json::json!([{"type": "integer"}, {"type": "string"}]);
     schema["x-kubernetes-int-or-string"] == true
         && (both(&schema["anyOf"]) || both(&schema["allOf"][0]["anyOf"]))
 }
 
-/// Alternatives only restrict values. `outside` is the part of the schema that declares what they speak of.
+/// Validates `allOf`, `anyOf`, `oneOf` and `not`, which may only constrain values. `outside` is the
+/// structural schema that must declare their fields.
 fn junctors(
     path: &str,
     declared: &str,
@@ -374,7 +377,8 @@ fn nested(path: &str, declared: &str, schema: &Value, outside: &Value, causes: &
     junctors(path, declared, schema, outside, false, causes);
 }
 
-/// Brings the schemas under `items` and `additionalProperties` to their canonical form. Decoding skips them, since they can be of other types too.
+/// Canonicalizes the schemas under `items` and `additionalProperties`. Decoding skips these fields, because
+/// they can also hold non-schema values.
 pub(super) fn prune_nested(schema: &mut Value) {
     let table = Table::builtin();
     let Some(ty) = table.by_name("io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaProps")
@@ -385,7 +389,7 @@ pub(super) fn prune_nested(schema: &mut Value) {
         match (key.as_str(), inner) {
             ("properties", Value::Object(properties)) => properties.values_mut().for_each(prune_nested),
             ("items" | "additionalProperties", inner @ Value::Object(_)) => {
-                // A keyword of the wrong type stays as it is, for validation to judge.
+                // Leave a keyword of the wrong type for validation to report.
                 _ = check(table, ty, inner, true);
                 prune_nested(inner);
             }
@@ -394,7 +398,7 @@ pub(super) fn prune_nested(schema: &mut Value) {
     }
 }
 
-/// Whether pruning would take something from a value.
+/// Whether pruning would remove any field from a value.
 fn has_unknown_fields(schema: &Value, value: &Value) -> bool {
     let kind = GroupVersionKind::new("example.com", "v1", "Default");
     let Ok(table) = Table::custom(&kind, &json!({"type": "object", "properties": {"value": schema}})) else {
@@ -405,10 +409,10 @@ fn has_unknown_fields(schema: &Value, value: &Value) -> bool {
     unknown.is_some_and(|unknown| !unknown.is_empty())
 }
 
-/// A default must itself be valid.
+/// Validates a default value against its schema.
 fn defaults(path: &str, schema: &Value, default: &Value, causes: &mut Vec<Cause>) {
     let has_fields = default.is_array() || default.as_object().is_some_and(|fields| !fields.is_empty());
-    // The fields of metadata are known without being declared.
+    // Metadata fields are implicitly declared.
     if has_fields && !path.contains("properties[metadata]") && has_unknown_fields(schema, default) {
         causes.push(Cause::invalid(path, default, "must not have unknown fields"));
     }
@@ -423,7 +427,7 @@ fn defaults(path: &str, schema: &Value, default: &Value, causes: &mut Vec<Cause>
     }
 }
 
-/// Formats that nothing checks; whoever writes them should know.
+/// Collects unrecognized formats for a warning, because they are not validated.
 pub(super) fn unknown_formats(schema: &Value, found: &mut Vec<String>) {
     if let Some(format) = schema.get("format").and_then(Value::as_str) {
         let is_known = match text(schema, "/type") {

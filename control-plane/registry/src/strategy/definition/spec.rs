@@ -1,4 +1,4 @@
-//! Names, versions, columns, subresources and conversion of a definition.
+//! Validates a CRD's names, versions, printer columns, subresources and conversion.
 
 use std::collections::BTreeSet;
 
@@ -49,7 +49,7 @@ pub(super) fn validate(object: &Value, causes: &mut Vec<Cause>) {
 
 fn versions(object: &Value, causes: &mut Vec<Cause>) {
     let versions: Vec<&Value> = items(object.pointer("/spec/versions")).collect();
-    // Where all versions say the same, upstream names the one place that they stand for.
+    // If a field is identical in all versions, upstream reports errors at its top-level path.
     let same = |key: &str| versions.iter().all(|version| version.get(key) == versions[0].get(key));
     let place = |key: &str, common: &str, at: usize| match same(key) {
         true => format!("spec.{common}"),
@@ -92,7 +92,7 @@ fn versions(object: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-/// A DNS label that begins with a letter.
+/// Validates an RFC 1035 DNS label.
 fn label(path: &str, value: &Value, causes: &mut Vec<Cause>) {
     let faults = name_faults(NameRule::Label1035, value.as_str().unwrap_or_default());
     if !faults.is_empty() {

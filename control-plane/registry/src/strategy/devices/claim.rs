@@ -1,4 +1,4 @@
-//! What ResourceClaims and their templates ask for.
+//! Validates the specs of ResourceClaims and ResourceClaimTemplates.
 
 use api::status::Cause;
 use serde_json::{Value, json};
@@ -12,9 +12,9 @@ use crate::strategy::{
     },
 };
 
-/// Alternatives of one request.
+/// Maximum subrequests in a request's `firstAvailable`.
 const SUBREQUESTS_MAX: usize = 8;
-/// Tolerations of one request.
+/// Maximum tolerations per request.
 const TOLERATIONS_MAX: usize = 16;
 
 pub(in crate::strategy) struct ResourceClaim;
@@ -102,7 +102,7 @@ fn request(path: &str, request: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-/// What a request without alternatives and each alternative say.
+/// Validates the fields shared by exact requests and subrequests.
 fn exact(path: &str, request: &Value, causes: &mut Vec<Cause>) {
     let at = |field: &str| format!("{path}.{field}");
     dns_subdomain(&at("deviceClassName"), &request["deviceClassName"], causes);
@@ -140,14 +140,14 @@ fn toleration(path: &str, toleration: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-/// The requests that a constraint or a configuration is about.
+/// Validates the request names referenced by a constraint or configuration.
 pub(super) fn request_names(path: &str, about: &Value, devices: &Value, causes: &mut Vec<Cause>) {
     for (path, name) in set(&format!("{path}.requests"), &about["requests"], LIST_MAX, "", causes) {
         request_name(&path, name, devices, causes);
     }
 }
 
-/// `request` or `request/subrequest`, of this claim.
+/// Validates that `name` refers to a `request` or `request/subrequest` in this claim.
 pub(super) fn request_name(path: &str, name: &Value, devices: &Value, causes: &mut Vec<Cause>) {
     let written = text(name, "");
     let (main, sub) = written.split_once('/').map_or((written, None), |(main, sub)| (main, Some(sub)));

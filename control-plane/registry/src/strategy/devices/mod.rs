@@ -1,5 +1,5 @@
-//! Dynamic resource allocation: DeviceClasses, ResourceSlices, ResourceClaims and their templates. The rules and limits are those of
-//! `pkg/apis/resource/validation`. This file has what several of the kinds share.
+//! Shared validation for dynamic resource allocation: DeviceClasses, ResourceSlices, ResourceClaims and their
+//! templates. Rules and limits follow `pkg/apis/resource/validation`.
 
 mod claim;
 mod claim_status;
@@ -21,17 +21,17 @@ pub(super) use claim::{ResourceClaim, ResourceClaimTemplate};
 pub(super) use slice::ResourceSlice;
 pub(super) use taint_rule::DeviceTaintRule;
 
-/// Entries of most lists: selectors, requests, constraints, configurations, allocated devices.
+/// Maximum length of most lists: selectors, requests, constraints, configurations and allocated devices.
 const LIST_MAX: usize = 32;
-/// Bytes of an expression, and of what is passed on to a driver.
+/// Maximum size in bytes of a CEL expression or opaque driver parameters.
 const OPAQUE_BYTES_MAX: usize = 10 * 1024;
-/// Bytes of the name of an attribute or a capacity, without its domain.
+/// Maximum length in bytes of an attribute or capacity name, excluding its domain.
 const ID_BYTES_MAX: usize = 32;
-/// Bytes of the name of a pool.
+/// Maximum length of a pool name in bytes.
 const POOL_BYTES_MAX: usize = 253;
-/// Conditions that a device may wait for before a pod is bound, and that may make it fail.
+/// Maximum length of a device's `bindingConditions` and `bindingFailureConditions`.
 const BINDING_CONDITIONS_MAX: usize = 4;
-/// What a taint of a device may do.
+/// The supported device taint effects.
 const EFFECTS: [&str; 3] = ["NoExecute", "NoSchedule", "None"];
 
 pub(super) struct DeviceClass;
@@ -58,7 +58,8 @@ impl Strategy for DeviceClass {
     }
 }
 
-/// The items of a list with their paths. A list that is too long is refused unread, because each item may be expensive to check.
+/// Returns a list's items with their paths. An oversized list is rejected without validating its items, which
+/// may be expensive.
 fn list<'a>(path: &str, list: &'a Value, max: usize, causes: &mut Vec<Cause>) -> Vec<(String, &'a Value)> {
     let count = items(Some(list)).count();
     if count > max {
@@ -68,7 +69,7 @@ fn list<'a>(path: &str, list: &'a Value, max: usize, causes: &mut Vec<Cause>) ->
     items(Some(list)).enumerate().map(|(at, item)| (format!("{path}[{at}]"), item)).collect()
 }
 
-/// The same for a list whose items must differ in the text that `key` points to.
+/// Like `list`, but also requires the string at the pointer `key` to be unique.
 fn set<'a>(
     path: &str,
     set: &'a Value,
@@ -107,7 +108,7 @@ fn selectors(path: &str, selectors: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-/// A configuration that only its driver understands.
+/// Validates an opaque driver configuration.
 fn opaque(path: &str, config: &Value, causes: &mut Vec<Cause>) {
     let (path, opaque) = (format!("{path}.opaque"), &config["opaque"]);
     if opaque.is_null() {
@@ -140,7 +141,7 @@ fn taint(path: &str, taint: &Value, causes: &mut Vec<Cause>) {
     one_of(&format!("{path}.effect"), Some(&taint["effect"]), &EFFECTS, causes);
 }
 
-/// Subdomains with slashes between them.
+/// Validates a pool name: DNS subdomains separated by slashes.
 fn pool_name(path: &str, name: &str, causes: &mut Vec<Cause>) {
     match name.len() {
         0 => causes.push(Cause::required(path, "")),
@@ -149,7 +150,7 @@ fn pool_name(path: &str, name: &str, causes: &mut Vec<Cause>) {
     }
 }
 
-/// The name of an attribute or a capacity: an identifier, perhaps behind a domain and a slash.
+/// Validates an attribute or capacity name: a C identifier with an optional `domain/` prefix.
 fn attribute_name(path: &str, name: &str, causes: &mut Vec<Cause>) {
     const SHAPE: &str = "a valid C identifier must start with alphabetic character or '_', followed by a string of alphanumeric characters or '_' (e.g. 'my_name',  or 'MY_NAME',  or 'MyName', regex used for validation is '[A-Za-z_][A-Za-z0-9_]*')";
     let id = match name.split_once('/') {
@@ -168,7 +169,7 @@ fn attribute_name(path: &str, name: &str, causes: &mut Vec<Cause>) {
     }
 }
 
-/// What a device waits for and what makes it fail: both or neither, and no condition in both.
+/// Validates that `bindingConditions` and `bindingFailureConditions` are set together and do not overlap.
 fn binding_conditions(path: &str, device: &Value, causes: &mut Vec<Cause>) {
     let (wanted, failing) = ("bindingConditions", "bindingFailureConditions");
     for (field, other) in [(wanted, failing), (failing, wanted)] {

@@ -1,4 +1,4 @@
-//! What drivers publish of their devices.
+//! Validates ResourceSlices, in which drivers publish their devices.
 
 use api::status::Cause;
 use expressions::devices::{ENTRIES_MAX, VALUE_BYTES_MAX, is_version};
@@ -11,18 +11,18 @@ use crate::strategy::{
     rules::{dns_label, dns_subdomain, entries, immutable, items, non_negative, positive, quantity, text},
 };
 
-/// Devices of one slice; half as many if any has taints or consumes counters.
+/// Maximum devices per slice. Halved if any device has taints or consumes counters.
 const DEVICES_MAX: usize = 128;
-/// Sets of counters of one slice.
+/// Maximum counter sets per slice.
 const COUNTER_SETS_MAX: usize = 8;
-/// Sets of counters from which one device takes.
+/// Maximum counter sets that one device may consume from.
 const CONSUMPTIONS_MAX: usize = 2;
-/// Taints of one device.
+/// Maximum taints per device.
 const TAINTS_MAX: usize = 16;
-/// Amounts that a policy may offer.
+/// Maximum `validValues` in a capacity request policy.
 const VALID_VALUES_MAX: usize = 10;
 
-/// The ways to say which nodes reach a device. A slice has a fourth: to leave it to each device.
+/// The node selection fields. The last is valid only on a slice, and delegates the choice to each device.
 const NODE_FIELDS: [&str; 4] = ["nodeName", "nodeSelector", "allNodes", "perDeviceNodeSelection"];
 
 const FIELDS: &[Selectable] = &[
@@ -87,7 +87,8 @@ impl Strategy for ResourceSlice {
     }
 }
 
-/// Tolerations count from when a taint was added. A driver that publishes the same taint again without a time does not extend them.
+/// Defaults each taint's `timeAdded`, from which toleration periods are measured. A republished taint keeps
+/// its original time.
 fn date_taints(now: &str, old: &Value, new: &mut Value) {
     for device in new.pointer_mut("/spec/devices").and_then(Value::as_array_mut).into_iter().flatten() {
         let before = items(old.pointer("/spec/devices")).find(|known| known["name"] == device["name"]);
@@ -101,7 +102,7 @@ fn date_taints(now: &str, old: &Value, new: &mut Value) {
     }
 }
 
-/// Exactly one of the fields must say which nodes are meant.
+/// Validates that exactly one node selection field is set.
 fn nodes(path: &str, of: &Value, fields: &[&str], causes: &mut Vec<Cause>) {
     let quoted =
         |fields: &[&str]| fields.iter().map(|field| format!("`{field}`")).collect::<Vec<_>>().join(", ");
@@ -168,7 +169,7 @@ fn device(path: &str, device: &Value, causes: &mut Vec<Cause>) {
     binding_conditions(path, device, causes);
 }
 
-/// Lists as values are an alpha feature that is off, so they count as no value.
+/// Validates an attribute value. List values are a disabled alpha feature, so they count as unset.
 fn attribute(path: &str, value: &Value, causes: &mut Vec<Cause>) {
     if ["bool", "int", "string", "version"].iter().filter(|field| !value[field].is_null()).count() != 1 {
         causes.push(Cause::invalid(path, value, "exactly one value must be specified"));
@@ -184,7 +185,7 @@ fn attribute(path: &str, value: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-/// To which amounts requests for a part of a device are rounded up.
+/// Validates a capacity `requestPolicy`, which defines how requested amounts are rounded up.
 fn request_policy(path: &str, policy: &Value, causes: &mut Vec<Cause>) {
     let values = list(&format!("{path}.validValues"), &policy["validValues"], VALID_VALUES_MAX, causes);
     let range = &policy["validRange"];
@@ -209,7 +210,8 @@ fn request_policy(path: &str, policy: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-/// Sets of counters, as slices offer them and devices take from them. `key` is the field that names a set.
+/// Validates the counter sets that a slice provides or a device consumes. `key` is the field with the set's
+/// name.
 fn counter_sets(path: &str, sets: &Value, max: usize, key: &str, causes: &mut Vec<Cause>) {
     for (path, one) in set(path, sets, max, &format!("/{key}"), causes) {
         dns_label(&format!("{path}.{key}"), &one[key], causes);

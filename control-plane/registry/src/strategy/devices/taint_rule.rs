@@ -1,4 +1,4 @@
-//! DeviceTaintRules: a taint that an administrator puts on devices, without their driver.
+//! DeviceTaintRules, which let an administrator taint devices independently of their driver.
 
 use api::status::Cause;
 use serde_json::Value;
@@ -26,7 +26,7 @@ impl Strategy for DeviceTaintRule {
         set_default(object, &TIME_ADDED, context.now);
     }
 
-    /// Tolerations count from the time at which the taint got its effect.
+    /// Resets `timeAdded` when the effect changes, because toleration periods are measured from it.
     fn prepare_update(&self, context: Context<'_>, old: &Value, new: &mut Value) {
         if text(new, "/spec/taint/timeAdded").is_empty() {
             copy(old, new, &TIME_ADDED);

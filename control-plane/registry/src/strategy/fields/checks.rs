@@ -1,4 +1,4 @@
-//! The checks that the table names, besides those in `rules`.
+//! Field validators used by the rule table, in addition to those in `rules`.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use crate::strategy::{
     rules::{self, entries, items, named, one_of, quantity, text},
 };
 
-/// Any value will do.
+/// Accepts any value.
 pub(super) fn any(_: &str, _: &Value, _: &mut Vec<Cause>) {}
 
 pub(super) fn label(path: &str, value: &Value, causes: &mut Vec<Cause>) {
@@ -45,7 +45,7 @@ pub(super) fn between<const MIN: i64, const MAX: i64>(path: &str, value: &Value,
     rules::within(path, value, MIN, MAX, causes);
 }
 
-/// A number or a quantity.
+/// Rejects a negative number or quantity.
 pub(super) fn non_negative(path: &str, value: &Value, causes: &mut Vec<Cause>) {
     if quantity(value).is_some_and(|amount| amount.is_negative()) {
         causes.push(Cause::invalid(path, value, "must be greater than or equal to 0"));
@@ -65,7 +65,7 @@ pub(super) fn bytes_max<const MAX: usize>(path: &str, value: &Value, causes: &mu
     }
 }
 
-/// No two items of a list are equal at `pointer`, which is empty for the whole item.
+/// Requires list items to be unique by the value at `pointer`. An empty pointer compares whole items.
 pub(super) fn unique_by(pointer: &str, path: &str, list: &Value, causes: &mut Vec<Cause>) {
     let mut seen = BTreeSet::new();
     for (at, item) in items(Some(list)).enumerate() {
@@ -84,20 +84,20 @@ pub(super) fn unique_names(path: &str, list: &Value, causes: &mut Vec<Cause>) {
     unique_by("/name", path, list, causes);
 }
 
-/// The name of a CSI driver, in which capitals are allowed.
+/// Validates a CSI driver name, which may contain uppercase letters.
 pub(super) fn driver(path: &str, value: &Value, causes: &mut Vec<Cause>) {
     bytes_max::<63>(path, value, causes);
     let faults = rules::name_faults(NameRule::Subdomain, &text(value, "").to_lowercase());
     causes.extend(faults.into_iter().map(|why| Cause::invalid(path, value, why)));
 }
 
-/// A reference to a Secret in any namespace.
+/// Validates a Secret reference with a name and namespace.
 pub(super) fn secret(path: &str, reference: &Value, causes: &mut Vec<Cause>) {
     rules::dns_subdomain(&format!("{path}.name"), &reference["name"], causes);
     rules::dns_label(&format!("{path}.namespace"), &reference["namespace"], causes);
 }
 
-/// The name of an iSCSI target or initiator, in one of the forms of RFC 3720 and RFC 3980.
+/// Validates an iSCSI target or initiator name (RFC 3720 and RFC 3980).
 pub(super) fn iscsi_name(path: &str, value: &Value, causes: &mut Vec<Cause>) {
     let is_id = |id: &str, length| id.len() == length && id.bytes().all(|b| b.is_ascii_alphanumeric());
     let is_dated = |rest: &str| {
@@ -160,7 +160,7 @@ pub(super) fn absolute(path: &str, value: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-/// The metadata of a template, which may have labels and annotations only.
+/// Validates template metadata, which may contain only labels and annotations.
 pub(super) fn template_metadata(path: &str, metadata: &Value, causes: &mut Vec<Cause>) {
     rules::annotations(&format!("{path}.annotations"), metadata.get("annotations"), causes);
     rules::labels(&format!("{path}.labels"), metadata.get("labels"), causes);
@@ -190,7 +190,7 @@ pub(super) fn subset(path: &str, subset: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-/// A name that may be empty.
+/// Validates an optional port name.
 pub(super) fn port_label(path: &str, value: &Value, causes: &mut Vec<Cause>) {
     if value != "" {
         label(path, value, causes);
@@ -282,7 +282,7 @@ pub(super) fn api_version(path: &str, value: &Value, causes: &mut Vec<Cause>) {
     named(NameRule::Label1035, path, &version.into(), causes);
 }
 
-/// A name that expressions can use.
+/// Validates a CEL identifier.
 pub(super) fn identifier(path: &str, value: &Value, causes: &mut Vec<Cause>) {
     let name = text(value, "");
     if name.starts_with(|c: char| c.is_ascii_digit())

@@ -1,7 +1,8 @@
-//! Rules about single fields, declared once for each type of the schema.
+//! Per-field validation rules, declared once for each schema type.
 //!
-//! A rule holds wherever its type occurs: the rules of an NFS volume hold in pods, in templates of pods and in persistent volumes. Rules that
-//! compare several parts of an object belong to its strategy. `metadata` and `status` are not looked at here.
+//! A rule applies wherever its type occurs: for example, NFS volume rules apply in pods, pod templates and
+//! persistent volumes. Cross-field rules belong in the kind's strategy. `metadata` and `status` are not
+//! checked here.
 
 mod checks;
 mod table;
@@ -17,12 +18,12 @@ use serde_json::Value;
 
 use super::rules::{same, text};
 
-/// Reports what is wrong with the value at a path.
+/// Validates the value at a path and appends any errors.
 type Check = fn(&str, &Value, &mut Vec<Cause>);
 
-/// What holds for one field of a type.
+/// A validation rule for one field of a type.
 struct Rule {
-    /// Names with dots between them. The rule is skipped when a parent is absent. Empty for the object as a whole.
+    /// The dotted field path, or empty for the whole object. The rule is skipped if a parent is absent.
     field: &'static str,
     is_required: bool,
     check: Check,
@@ -33,12 +34,12 @@ const fn required(field: &'static str, check: Check) -> Rule {
     Rule { field, is_required: true, check }
 }
 
-/// A field that is checked when it is present. Decoding has removed the empty values that mean the same as none.
+/// A field that is checked only if present. Decoding has already removed empty values that mean unset.
 const fn optional(field: &'static str, check: Check) -> Rule {
     Rule { field, is_required: false, check }
 }
 
-/// A rule about several fields of the type.
+/// Creates a rule that validates several fields of a type together.
 const fn whole(check: Check) -> Rule {
     optional("", check)
 }
@@ -120,7 +121,7 @@ mod tests {
 
     use super::*;
 
-    /// A misspelled name would switch its rules off without a sign.
+    /// A misspelled name would silently disable its rules.
     #[test]
     fn every_rule_names_a_field_of_the_schema() {
         let mut count = 0;

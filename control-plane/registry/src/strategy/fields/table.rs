@@ -1,4 +1,4 @@
-//! The rules, by type. They are those of upstream's `pkg/apis/*/validation` (v1.36), and so are the numbers.
+//! Validation rules by type. Rules and limits follow upstream's `pkg/apis/*/validation` (v1.36).
 
 use super::{
     Rule,
@@ -19,7 +19,7 @@ use crate::strategy::{
 const HOST_PATH_TYPES: [&str; 8] =
     ["", "BlockDevice", "CharDevice", "Directory", "DirectoryOrCreate", "File", "FileOrCreate", "Socket"];
 
-/// Names of types, with spaces between them, and their rules.
+/// Space-separated type names and their rules.
 pub(super) const TYPES: &[(&str, &[Rule])] = &[
     // Volumes.
     (
@@ -249,7 +249,7 @@ pub(super) const TYPES: &[(&str, &[Rule])] = &[
             optional("namespace", segment),
         ],
     ),
-    // Access and extension.
+    // Access control and API extensions.
     (
         "admissionregistration.v1.NamedRuleWithOperations",
         &[

@@ -1,4 +1,4 @@
-//! Containers of all three lists.
+//! Validates regular, init and ephemeral containers.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use super::{
     volumes::descending,
 };
 
-/// What a container that is added for debugging cannot have.
+/// Fields that are forbidden in ephemeral containers.
 const NOT_EPHEMERAL: [&str; 9] = [
     "lifecycle",
     "livenessProbe",
@@ -110,7 +110,7 @@ fn ports(path: &str, container: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-/// IANA service names: at most 15 characters, a letter among them.
+/// Validates an IANA service name: at most 15 characters, including at least one letter.
 pub(in crate::strategy) fn port_name(path: &str, name: &Value, causes: &mut Vec<Cause>) {
     let text = name.as_str().unwrap_or("");
     let mut fault = |why| causes.push(Cause::invalid(path, name, why));
@@ -172,7 +172,7 @@ fn mounts(path: &str, container: &Value, pod: &Pod<'_>, causes: &mut Vec<Cause>)
             let why = "must not already exist as a path in volumeDevices";
             causes.push(Cause::invalid(of("mountPath"), &target.into(), why));
         }
-        // Upstream names the list here, and not the mount.
+        // Upstream reports these errors on the list path, without the mount's index.
         let (sub, expression) = (text(mount, "/subPath"), text(mount, "/subPathExpr"));
         descending(&subpath!(path, ".subPath"), sub, causes);
         if !expression.is_empty() && !sub.is_empty() {
@@ -242,7 +242,7 @@ fn devices(path: &str, container: &Value, pod: &Pod<'_>, causes: &mut Vec<Cause>
     }
 }
 
-/// Volumes of a StatefulSet's claims have no source yet.
+/// Whether the volume is backed by a PersistentVolumeClaim, directly or as an ephemeral volume.
 fn is_claim(volume: &Value) -> bool {
     volume.get("persistentVolumeClaim").is_some() || volume.get("ephemeral").is_some()
 }
@@ -273,7 +273,7 @@ fn resize(path: &str, container: &Value, pod: &Pod<'_>, causes: &mut Vec<Cause>)
     }
 }
 
-/// When a container restarts, if not as the pod says.
+/// Validates a container's own `restartPolicy` and `restartPolicyRules`.
 fn restart(path: &str, container: &Value, causes: &mut Vec<Cause>) {
     let (policy, all) = (container.get("restartPolicy"), container.get("restartPolicyRules"));
     let at = subpath!(path, ".restartPolicy");
@@ -301,7 +301,7 @@ fn restart(path: &str, container: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-/// A container that ends before the others begin cannot be probed; one that goes on can.
+/// Validates an init container. Only sidecars (`restartPolicy: Always`) may have probes and lifecycle hooks.
 fn initial(path: &str, container: &Value, pod: &Pod<'_>, causes: &mut Vec<Cause>) {
     if text(container, "/restartPolicy") == "Always" {
         handler::lifecycle(path, container, pod, causes);
@@ -350,7 +350,7 @@ fn trimmed(path: &str, container: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-/// Only pods are asked for this; their templates are older than the rule.
+/// Rejects whitespace around image names. Applies only to pods, because existing templates predate the rule.
 pub(super) fn trimmed_images(spec: &Value, causes: &mut Vec<Cause>) {
     for list in ["containers", "initContainers"] {
         for (at, container) in items(spec.get(list)).enumerate() {
@@ -359,7 +359,7 @@ pub(super) fn trimmed_images(spec: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-/// What is wrong with a change of the containers of a pod. Says whether there is anything left to compare.
+/// Rejects adding or removing containers. Returns whether update validation should continue.
 pub(in crate::strategy) fn changed_images(old: &Value, new: &Value, causes: &mut Vec<Cause>) -> bool {
     for list in ["containers", "initContainers"] {
         if items(old.get(list)).count() != items(new.get(list)).count() {

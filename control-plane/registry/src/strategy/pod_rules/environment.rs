@@ -1,4 +1,4 @@
-//! Variables of containers, and the fields of their own that pods may read.
+//! Validates container environment variables and downward API references.
 
 use api::{pointer::Pointer as _, status::Cause};
 use serde_json::Value;
@@ -10,7 +10,7 @@ use super::{
 };
 use crate::strategy::NameRule;
 
-/// Where a field of the pod is read.
+/// Where a downward API reference is used.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Reference {
     Variable,
@@ -41,7 +41,7 @@ const RESOURCES: [&str; 6] = [
 const DIVISORS: [&str; 13] =
     ["1", "1k", "1M", "1G", "1T", "1P", "1E", "1Ki", "1Mi", "1Gi", "1Ti", "1Pi", "1Ei"];
 
-/// `env` and `envFrom` of a container.
+/// Validates a container's `env` and `envFrom`.
 pub(super) fn validate(path: &str, container: &Value, causes: &mut Vec<Cause>) {
     for (at, variable) in items(container.get("env")).enumerate() {
         let path = subpath!(path, ".env[{at}]");
@@ -130,7 +130,7 @@ fn file_key(path: &str, of: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-/// The files that variables are read from are in emptyDirs of the pod.
+/// Validates that each `fileKeyRef` refers to an emptyDir volume of the pod.
 pub(super) fn file_volumes(path: &str, pod: &Pod<'_>, causes: &mut Vec<Cause>) {
     for (path, container) in pod.containers(path) {
         for (at, variable) in items(container.get("env")).enumerate() {
@@ -147,7 +147,7 @@ pub(super) fn file_volumes(path: &str, pod: &Pod<'_>, causes: &mut Vec<Cause>) {
     }
 }
 
-/// A field of the pod.
+/// Validates a downward API `fieldRef`.
 pub(super) fn field(path: &str, of: &Value, read: Reference, causes: &mut Vec<Cause>) {
     let name = text(of, "/fieldPath");
     let at = subpath!(path, ".fieldPath");
@@ -181,7 +181,7 @@ pub(super) fn field(path: &str, of: &Value, read: Reference, causes: &mut Vec<Ca
     }
 }
 
-/// An amount of a container.
+/// Validates a downward API `resourceFieldRef`.
 pub(super) fn resource(path: &str, of: &Value, read: Reference, causes: &mut Vec<Cause>) {
     let name = text(of, "/resource");
     let is_huge = name.starts_with("requests.hugepages-") || name.starts_with("limits.hugepages-");

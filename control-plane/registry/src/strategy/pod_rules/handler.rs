@@ -1,4 +1,4 @@
-//! Probes and hooks: what is done to a container, and how often.
+//! Validates container probes and lifecycle hooks.
 
 use api::status::Cause;
 use serde_json::Value;
@@ -11,7 +11,7 @@ use super::{
 const MORE: &str = "may not specify more than 1 handler type";
 const WINDOWS_SIGNALS: [&str; 2] = ["SIGKILL", "SIGTERM"];
 
-/// The three probes of a container.
+/// Validates a container's liveness, readiness and startup probes.
 pub(super) fn probes(path: &str, container: &Value, pod: &Pod<'_>, causes: &mut Vec<Cause>) {
     for kind in ["livenessProbe", "readinessProbe", "startupProbe"] {
         let Some(probe) = container.get(kind).filter(|probe| probe.is_object()) else { continue };
@@ -38,7 +38,7 @@ pub(super) fn probes(path: &str, container: &Value, pod: &Pod<'_>, causes: &mut 
     }
 }
 
-/// What is done when a container starts and before it stops.
+/// Validates a container's lifecycle hooks and stop signal.
 pub(super) fn lifecycle(path: &str, container: &Value, pod: &Pod<'_>, causes: &mut Vec<Cause>) {
     let Some(lifecycle) = container.get("lifecycle").filter(|lifecycle| lifecycle.is_object()) else {
         return;
@@ -103,7 +103,7 @@ fn handler(path: &str, of: &Value, pod: &Pod<'_>, causes: &mut Vec<Cause>) {
     }
 }
 
-/// A port by its number, or by the name that it has in the container.
+/// Validates a port number or named container port.
 pub(in crate::strategy) fn number_or_name(path: &str, port: &Value, causes: &mut Vec<Cause>) {
     match port {
         Value::String(_) => container::port_name(path, port, causes),

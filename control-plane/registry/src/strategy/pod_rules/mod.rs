@@ -1,8 +1,9 @@
 //! Validation of pod specs.
 //!
-//! What the spec of a pod may say, in a pod or in a template.
+//! Applies to both pods and pod templates.
 //!
-//! Rules, their order and their words are those of `pkg/apis/core/validation` (v1.36). Rules about single fields are in `fields`.
+//! Rules, their order and their messages follow `pkg/apis/core/validation` (v1.36). Single-field rules are in
+//! `fields`.
 
 /// Formats the path of a field below `parent`. An empty path stays empty and costs nothing; see [`check`].
 macro_rules! subpath {
@@ -34,14 +35,14 @@ pub(super) use placement::{node_selector, tolerations};
 pub(super) use resources::{container_resource, may_overcommit, overhead};
 pub(super) use volumes::{descending, no_steps_back};
 
-/// What the parts of a pod ask about the rest of it.
+/// Pod-wide context for validating the parts of a spec.
 struct Pod<'a> {
     spec: &'a Value,
-    /// The volumes without a fault, by name.
+    /// The valid volumes, by name.
     volumes: BTreeMap<&'a str, &'a Value>,
-    /// Names of the devices that the pod claims.
+    /// The names in `spec.resourceClaims`.
     claims: BTreeSet<&'a str>,
-    /// Whether it is a pod, and no template.
+    /// Whether this is a pod rather than a template.
     is_pod: bool,
 }
 
@@ -54,7 +55,7 @@ impl<'a> Pod<'a> {
         self.spec.at(pointer) == Some(&Value::Bool(true))
     }
 
-    /// Whether users in the pod are those of the node.
+    /// Whether the pod runs in the host user namespace.
     fn has_host_users(&self) -> bool {
         self.spec.get("hostUsers") != Some(&Value::Bool(false))
     }
@@ -76,7 +77,7 @@ pub(super) fn containers<'a>(path: &str, spec: &'a Value) -> impl Iterator<Item 
     })
 }
 
-/// Checks the spec of a pod, whose metadata count, too.
+/// Validates a pod's spec and pod-specific annotations.
 pub(super) fn validate_pod(object: &Value, causes: &mut Vec<Cause>) {
     let metadata = object.get("metadata");
     annotations::validate("metadata.annotations", object, causes);
@@ -100,7 +101,7 @@ pub(super) fn validate_pod(object: &Value, causes: &mut Vec<Cause>) {
     container::trimmed_images(spec, causes);
 }
 
-/// Checks a template.
+/// Validates a pod template.
 pub(super) fn validate_template(path: &str, template: &Value, causes: &mut Vec<Cause>) {
     let [at_annotations, at_spec] = ["annotations", "spec"].map(|field| subpath!(path, ".{field}"));
     rules::labels(&subpath!(path, ".labels"), template.at("/metadata/labels"), causes);
@@ -114,8 +115,8 @@ pub(super) fn validate_template(path: &str, template: &Value, causes: &mut Vec<C
     }
 }
 
-/// Formatting field paths is half the cost of validation, and a valid spec needs none. So the rules first run without paths, and
-/// again only if they found an error. No rule may depend on its path.
+/// Runs the rules without field paths, and reruns them with paths only if there is an error. Formatting paths
+/// is half the cost of validation, and a valid spec needs none. A rule's result must not depend on its path.
 fn check<'a>(
     path: &str,
     spec: Option<&'a Value>,
@@ -188,7 +189,7 @@ fn words(path: &str, spec: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-/// In the network of the node, the port of a container is that of the node.
+/// Validates that `hostPort` matches `containerPort` when `hostNetwork` is set.
 fn host_network(path: &str, pod: &Pod<'_>, causes: &mut Vec<Cause>) {
     if !pod.is("/hostNetwork") {
         return;

@@ -1,6 +1,6 @@
 //! Security contexts.
 //!
-//! Users, groups and profiles: what a pod may be told about its processes.
+//! Validates user and group IDs, security profiles and user namespace settings.
 
 use api::{pointer::Pointer as _, status::Cause};
 use serde_json::Value;
@@ -13,7 +13,7 @@ use super::{
 use crate::strategy::sysctl;
 
 const PROFILES: [&str; 3] = ["Localhost", "RuntimeDefault", "Unconfined"];
-/// Bytes of the path of a profile, without its end.
+/// Maximum length of a localhost profile in bytes, excluding the NUL terminator.
 const PROFILE_BYTES_MAX: usize = 4095;
 
 fn ids(path: &str, context: &Value, fields: &[&str], causes: &mut Vec<Cause>) {
@@ -24,7 +24,7 @@ fn ids(path: &str, context: &Value, fields: &[&str], causes: &mut Vec<Cause>) {
     }
 }
 
-/// `securityContext` of a pod.
+/// Validates a pod's `securityContext`.
 pub(super) fn of_pod(path: &str, pod: &Pod<'_>, causes: &mut Vec<Cause>) {
     if pod.is("/shareProcessNamespace") && pod.is("/hostPID") {
         let why = "ShareProcessNamespace and HostPID cannot both be enabled";
@@ -57,7 +57,7 @@ pub(super) fn of_pod(path: &str, pod: &Pod<'_>, causes: &mut Vec<Cause>) {
     );
 }
 
-/// `securityContext` of a container.
+/// Validates a container's `securityContext`.
 pub(super) fn of_container(path: &str, container: &Value, pod: &Pod<'_>, causes: &mut Vec<Cause>) {
     let Some(context) = container.get("securityContext").filter(|context| context.is_object()) else {
         return;
@@ -125,7 +125,7 @@ fn profiles(path: &str, context: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-/// A pod with a user namespace shares nothing with the node that asks who they are.
+/// Forbids host namespaces and raw block devices in a pod with a user namespace.
 pub(super) fn host_users(path: &str, pod: &Pod<'_>, causes: &mut Vec<Cause>) {
     const WHY: &str = "when `hostUsers` is false";
     if pod.has_host_users() {

@@ -1,13 +1,13 @@
-//! The operating system that a pod is for, and the fields that belong to the other one.
+//! Validates `spec.os` and rejects fields specific to the other operating system.
 
 use api::{pointer::Pointer as _, status::Cause};
 use serde_json::Value;
 
 use super::{Pod, rules::one_of};
 
-/// Fields of a pod's spec that only Linux has.
+/// Linux-only pod spec fields.
 const LINUX_SPEC: [&str; 4] = ["hostIPC", "hostPID", "hostUsers", "shareProcessNamespace"];
-/// Fields of the security context of a pod or a container that only Linux has.
+/// Linux-only fields of pod and container security contexts.
 const LINUX_CONTEXT: [&str; 16] = [
     "allowPrivilegeEscalation",
     "appArmorProfile",
@@ -50,7 +50,8 @@ pub(super) fn validate(path: &str, pod: &Pod<'_>, causes: &mut Vec<Cause>) {
     }
 }
 
-/// Either all containers are processes of a Windows host, in its network, or none is.
+/// Validates that either all or none of the containers are Windows HostProcess containers, which require
+/// `hostNetwork`.
 fn host_process(path: &str, pod: &Pod<'_>, causes: &mut Vec<Cause>) {
     let flag = |of: &Value| of.at("/securityContext/windowsOptions/hostProcess").and_then(Value::as_bool);
     let (shared, mut all, mut any) = (flag(pod.spec), true, false);

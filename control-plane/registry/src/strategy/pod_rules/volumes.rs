@@ -1,4 +1,4 @@
-//! Volumes: one source each, and where their files may lie.
+//! Validates pod volume sources and their file paths.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use super::{
 };
 use crate::strategy::{certificates::projection, claim_spec};
 
-/// The order in which upstream looks for sources, which decides which of two is one too many.
+/// Volume sources in upstream's order, which determines the one reported when several are set.
 const SOURCES: [&str; 30] = [
     "emptyDir",
     "hostPath",
@@ -45,18 +45,18 @@ const SOURCES: [&str; 30] = [
     "image",
 ];
 const MODE: &str = "must be a number between 0 and 0777 (octal), both inclusive";
-/// Seconds for which a token of a service account must hold at least.
+/// Minimum `expirationSeconds` of a projected service account token.
 const TOKEN_SECONDS_MIN: i64 = 600;
 const TOKEN_SECONDS_MAX: i64 = 1 << 32;
 
-/// Checks the volumes; answers those without a fault. `pod`: the name of the pod, if it has one.
+/// Validates the volumes and returns the valid ones by name. `pod` is the pod's name, or empty.
 pub(super) fn validate<'a>(
     path: &str,
     spec: &'a Value,
     pod: &str,
     causes: &mut Vec<Cause>,
 ) -> BTreeMap<&'a str, &'a Value> {
-    // A longer name is refused elsewhere, and must not be copied for every volume.
+    // An oversized name is rejected elsewhere. Avoid copying it for every volume.
     let pod = if pod.len() > crate::limits::REPEATED_NAME_BYTES_MAX { "" } else { pod };
     let all = || items(spec.get("volumes"));
     let made: BTreeSet<String> = all()
@@ -107,7 +107,7 @@ fn source(path: &str, volume: &Value, pod: &str, causes: &mut Vec<Cause>) {
     }
 }
 
-/// Fields that a source cannot do without.
+/// The required field of each volume source.
 const NEEDED: [(&str, &str); 3] =
     [("secret", "secretName"), ("configMap", "name"), ("persistentVolumeClaim", "claimName")];
 
@@ -122,7 +122,7 @@ fn of_kind(path: &str, kind: &str, source: &Value, causes: &mut Vec<Cause>) {
             causes.push(Cause::forbidden(format!("{path}.sizeLimit"), why));
         }
         "secret" | "configMap" => keys(path, source, causes),
-        // Upstream names the volume, and not the item.
+        // Upstream reports errors on the volume's path, without the item's index.
         "downwardAPI" => items(source.get("items")).for_each(|item| file(path, item, causes)),
         "projected" => projected(path, source, causes),
         "ephemeral" => match source.get("volumeClaimTemplate") {
@@ -155,7 +155,7 @@ fn keys(path: &str, source: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-/// A file with something of the pod itself.
+/// Validates a downward API volume item.
 fn file(path: &str, item: &Value, causes: &mut Vec<Cause>) {
     let target = text(item, "/path");
     if target.is_empty() {
@@ -214,7 +214,7 @@ fn projected(path: &str, volume: &Value, causes: &mut Vec<Cause>) {
                     ""
                 }
             };
-            // The path of a token gets a warning only.
+            // A conflicting token path produces only a warning.
             let fields = std::iter::once("path").filter(|_| *kind != "serviceAccountToken");
             let own = fields.chain(projection::CERTIFICATE_PATHS).map(|field| (field, text(&of[field], "")));
             for (field, target) in own.clone().filter(|(_, target)| !target.is_empty()) {
@@ -226,7 +226,8 @@ fn projected(path: &str, volume: &Value, causes: &mut Vec<Cause>) {
                 if !target.is_empty() && !taken.insert(target) {
                     let shown = if shown.is_empty() { target } else { shown };
                     causes.push(Cause::invalid(path, &shown.into(), "conflicting duplicate paths"));
-                    // Every cause would repeat the name of the source, which may have any length.
+                    // Report only one conflict, because each error repeats the source's name, which may be
+                    // arbitrarily long.
                     break;
                 }
             }
@@ -237,7 +238,8 @@ fn projected(path: &str, volume: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-/// `volume`: the path of the volume, under which upstream reports where the file is to be.
+/// Validates a service account token projection. As upstream, errors in the token's `path` field are reported
+/// under the volume's field path, which is passed as `volume`.
 fn token(volume: &str, path: &str, token: &Value, causes: &mut Vec<Cause>) {
     if let Some(seconds) = token.get("expirationSeconds") {
         let why = match seconds.as_i64() {
@@ -259,7 +261,7 @@ fn token(volume: &str, path: &str, token: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-/// Below the volume, and not named like what the node agent keeps there.
+/// Validates a path inside a volume. Names starting with `..` are reserved for the node agent.
 pub(super) fn relative_path(path: &str, target: &str, causes: &mut Vec<Cause>) {
     descending(path, target, causes);
     if target.starts_with("..") && !target.starts_with("../") {
@@ -267,7 +269,7 @@ pub(super) fn relative_path(path: &str, target: &str, causes: &mut Vec<Cause>) {
     }
 }
 
-/// A path that leads nowhere but down.
+/// Validates that a path is relative and has no `..` component.
 pub(in crate::strategy) fn descending(path: &str, target: &str, causes: &mut Vec<Cause>) {
     if target.starts_with('/') {
         causes.push(Cause::invalid(path, &target.into(), "must be a relative path"));
@@ -275,7 +277,7 @@ pub(in crate::strategy) fn descending(path: &str, target: &str, causes: &mut Vec
     no_steps_back(path, target, causes);
 }
 
-/// A path without `..`.
+/// Validates that a path has no `..` component.
 pub(in crate::strategy) fn no_steps_back(path: &str, target: &str, causes: &mut Vec<Cause>) {
     if target.split('/').any(|part| part == "..") {
         causes.push(Cause::invalid(path, &target.into(), "must not contain '..'"));

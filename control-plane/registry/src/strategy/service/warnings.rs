@@ -1,4 +1,4 @@
-//! Fields of a Service that are deprecated, or have no effect with its type. In upstream's words.
+//! Upstream's warnings for Service fields that are deprecated or ignored for the Service's type.
 
 use serde_json::Value;
 

@@ -1,5 +1,5 @@
-//! Gateways as data: who is attached, where requests go, and what is said about it. The cases are the behaviours that the
-//! Gateway API's conformance suite asks for.
+//! Table-driven tests of route attachment, routing and status. The cases follow the Gateway API conformance
+//! suite.
 
 mod claims;
 mod listeners;
@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use super::*;
 use crate::fixtures::{self, get, lookup, object, read, with_backends};
 
-/// With the Gateway `ns/gw`.
+/// Builds the objects for a Gateway `ns/gw` with this spec.
 fn objects(mut spec: Value) -> Objects {
     spec["gatewayClassName"] = "k".into();
     let namespace = |name: &str| read(json!({"metadata": {"name": name, "labels": {"team": name}}}));
@@ -26,17 +26,17 @@ fn objects(mut spec: Value) -> Objects {
     }
 }
 
-/// With one HTTP listener, `web`.
+/// Builds a Gateway with one HTTP listener, `web`.
 fn on_port_80(hostname: &str) -> Objects {
     objects(json!({"listeners": [listener("web", "HTTP", 80, hostname)]}))
 }
 
-/// With one listener, and open to the ListenerSets of these namespaces.
+/// Builds a Gateway with one listener that allows ListenerSets from these namespaces.
 fn allowing_sets(listener: Value, namespaces: Value) -> Objects {
     objects(json!({"listeners": [listener], "allowedListeners": {"namespaces": namespaces}}))
 }
 
-/// A listener whose TLS, if it has any, ends with the Secret `cert`.
+/// Builds a listener. HTTPS and TLS listeners terminate TLS with the Secret `cert`.
 fn listener(name: &str, protocol: &str, port: u16, hostname: &str) -> Value {
     let tls = ["HTTPS", "TLS"].contains(&protocol).then(|| json!({"certificateRefs": [{"name": "cert"}]}));
     json!({"name": name, "protocol": protocol, "port": port, "hostname": (!hostname.is_empty()).then_some(hostname), "tls": tls})
@@ -54,7 +54,7 @@ fn route(section: &str, service: &str) -> Value {
     json!({"parentRefs": [parent], "rules": [{"backendRefs": [{"name": service, "port": 80}]}]})
 }
 
-/// Lets a kind of the namespace `ns` name a kind of `other`.
+/// Builds a ReferenceGrant from a kind in namespace `ns` to a kind in `other`.
 fn grant(from: &str, to: &str, name: Option<&str>) -> Arc<ReferenceGrant> {
     let from = json!({"group": kinds::GROUP, "kind": from, "namespace": "ns"});
     object("other/grant", json!({"from": [from], "to": [{"group": "", "kind": to, "name": name}]}))
@@ -66,7 +66,7 @@ fn plan(objects: &Objects) -> (Plan, Statuses) {
     (plan.ordered(), statuses)
 }
 
-/// The conditions that are not as they usually are, such as `!Accepted:NoMatchingParent` for one that does not hold.
+/// Formats the non-default conditions, such as `!Accepted:NoMatchingParent`, where `!` means false.
 fn unusual(conditions: &[Condition]) -> String {
     let unusual = conditions.iter().filter(|one| one.reason != one.kind && one.reason != "NoConflicts");
     let words = unusual.map(|one| format!("{}{}:{}", if one.holds { "" } else { "!" }, one.kind, one.reason));
