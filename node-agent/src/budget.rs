@@ -1,5 +1,5 @@
-//! How many bytes the fields of a pod may grow to (invariant C5). A reference of four bytes can stand for a megabyte, and
-//! variables that refer to each other double with each line.
+//! Limits the size to which a pod's fields may expand (invariant C5). A four-byte reference can expand to a
+//! megabyte, and chained variable references grow exponentially.
 
 use std::cell::Cell;
 
@@ -7,12 +7,12 @@ use k8s_openapi::api::core::v1::Pod;
 
 use crate::{limits, spec};
 
-/// A budget is used up.
+/// A size budget was exceeded.
 #[derive(Debug, thiserror::Error)]
 #[error("{0} would take more than {1} bytes")]
 pub struct Exceeded(&'static str, usize);
 
-/// Bytes that are left for something.
+/// Tracks bytes used against a maximum.
 #[derive(Debug)]
 pub struct Budget {
     what: &'static str,
@@ -21,18 +21,19 @@ pub struct Budget {
 }
 
 impl Budget {
-    /// `what` names it in the error, such as `the files of the pod's volumes`.
+    /// Creates a budget of `max` bytes. `what` describes it in errors, for example
+    /// `the files of the pod's volumes`.
     pub fn new(what: &'static str, max: usize) -> Self {
         Self { what, max, spent: Cell::new(0) }
     }
 
-    /// For the variables, or for the command line, of one container of a pod.
+    /// Creates the budget for one container's environment or command line.
     pub fn of_container(what: &'static str, pod: &Pod) -> Self {
         let containers = spec::init(pod).len() + spec::regular(pod).len();
         Self::new(what, limits::CONTAINER_ENV_BYTES_MAX.min(limits::POD_ENV_BYTES_MAX / containers.max(1)))
     }
 
-    /// Takes bytes, or says that there are too many.
+    /// Charges `bytes` to the budget. Fails if the maximum is exceeded.
     pub fn spend(&self, bytes: usize) -> Result<(), Exceeded> {
         self.spent.set(self.spent.get().saturating_add(bytes));
         if self.spent.get() > self.max {

@@ -1,28 +1,28 @@
-//! Why the agent as a whole gave up.
+//! Fatal agent errors.
 
 use std::{io, path::PathBuf};
 
-/// A failure of the agent itself. Failures of pods are statuses and events, never this.
+/// A fatal agent error. Pod failures are reported through statuses and events instead.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The options make no sense.
+    /// The options are invalid.
     #[error("options: {0}")]
     Options(String),
-    /// A directory could not be made.
+    /// A directory could not be created.
     #[error("create {path}")]
     CreateDir {
-        /// Which.
+        /// The directory's path.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
-    /// The server's port could not be taken.
+    /// The server could not bind its address.
     #[error("listen on {addr}")]
     Listen {
-        /// Where.
+        /// The listen address.
         addr: std::net::SocketAddr,
-        /// Why.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
@@ -32,7 +32,7 @@ pub enum Error {
     /// The runtime's socket cannot be used.
     #[error("runtime: {0}")]
     Runtime(#[from] crate::cri::Error),
-    /// A part that runs as long as the agent ended.
+    /// A long-running task exited unexpectedly.
     #[error("task {0} ended")]
     TaskEnded(&'static str),
 }

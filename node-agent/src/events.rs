@@ -5,7 +5,7 @@ use k8s_openapi::api::core::v1::{ObjectReference, Pod};
 
 use crate::spec::{self, Role};
 
-/// Reports about one pod.
+/// An event recorder for one pod.
 #[derive(Clone)]
 pub struct Events {
     recorder: Recorder,
@@ -15,7 +15,7 @@ pub struct Events {
 }
 
 impl Events {
-    /// Reports about a pod.
+    /// Creates a recorder for `pod`.
     pub fn new(recorder: Recorder, pod: &Pod) -> Self {
         let about = client::refs::object_reference(pod);
         let init = spec::containers(pod).filter(|(role, _)| *role != Role::Regular);
@@ -28,22 +28,22 @@ impl Events {
         }
     }
 
-    /// About the pod: all is well.
+    /// Records a `Normal` event for the pod.
     pub fn normal(&self, reason: &str, message: impl Into<String>) {
         self.recorder.event(&self.about, EventType::Normal, reason, message);
     }
 
-    /// About the pod: bad news.
+    /// Records a `Warning` event for the pod.
     pub fn warning(&self, reason: &str, message: impl Into<String>) {
         self.recorder.event(&self.about, EventType::Warning, reason, message);
     }
 
-    /// About a container: all is well.
+    /// Records a `Normal` event for a container.
     pub fn container(&self, name: &str, reason: &str, message: impl Into<String>) {
         self.recorder.event(&self.of(name), EventType::Normal, reason, message);
     }
 
-    /// About a container: bad news.
+    /// Records a `Warning` event for a container.
     pub fn container_warning(&self, name: &str, reason: &str, message: impl Into<String>) {
         self.recorder.event(&self.of(name), EventType::Warning, reason, message);
     }

@@ -1,13 +1,15 @@
-//! The kubelet's well-known paths, which manifests of log collectors, storage drivers and device plugins name.
+//! The kubelet's well-known paths, which log collectors, storage drivers and device plugins hard-code in
+//! their manifests.
 //!
 //! | path | where the files are |
 //! |---|---|
 //! | `/var/lib/kubelet` | the agent's directory |
 //! | `/var/log/pods`, `/var/log/containers` | `logs/pods` and `logs/containers` in it |
 //!
-//! A node that has the machine to itself publishes them there. The first is a symbolic link, because a bind mount would repeat the mounts of
-//! all volumes. The others are bind mounts, because a link would lead nowhere in a container that mounts only `/var/log`.
-//! Nodes that share a machine leave it alone. For their pods `/var/log` is the node's `logs` directory.
+//! A node on a dedicated machine publishes its directories at these paths. `/var/lib/kubelet` is a symlink,
+//! because a bind mount would duplicate all volume mounts. The log paths are bind mounts, because a symlink
+//! would dangle in a container that mounts only `/var/log`. Nodes that share a machine publish nothing; for
+//! their pods, `/var/log` maps to the node's `logs` directory.
 
 use std::{
     fs, io,
@@ -27,28 +29,28 @@ use crate::{
     sys::{Kernel, Linux},
 };
 
-/// The agent's directory, as manifests name it.
+/// The well-known path of the agent's root directory.
 pub const KUBELET: &str = "/var/lib/kubelet";
-/// The node's logs, as manifests name them.
+/// The well-known path of the node's logs.
 pub const LOGS: &str = "/var/log";
 
-/// Where a well-known path is below the root of the machine.
+/// Resolves a well-known path under `host_root`.
 fn on_host(host_root: &Path, path: &str) -> PathBuf {
     host_root.join(path.trim_start_matches('/'))
 }
 
-/// The directory that is `/var/log` for this node.
+/// Returns the directory that serves as this node's `/var/log`.
 pub fn node_logs(options: &Options) -> PathBuf {
     options.host_root.as_deref().map_or_else(|| options.logs_dir(), |root| on_host(root, LOGS))
 }
 
-/// Each directory of logs, with its place on the machine.
+/// Returns each log directory and its mount point on the host.
 fn log_mounts(options: &Options, host_root: &Path) -> [(PathBuf, PathBuf); 2] {
     let logs = on_host(host_root, LOGS);
     [(options.log_root(), logs.join("pods")), (options.log_links_dir(), logs.join("containers"))]
 }
 
-/// Publishes the agent's directory as `/var/lib/kubelet`, unless that is in use.
+/// Exposes the agent's root directory at `/var/lib/kubelet`, unless that path is in use.
 pub fn publish_root(options: &Options, host_root: &Path) -> io::Result<()> {
     let place = on_host(host_root, KUBELET);
     if is_same(&options.root_dir, &place) {
@@ -56,7 +58,7 @@ pub fn publish_root(options: &Options, host_root: &Path) -> io::Result<()> {
     }
     match (place.is_symlink(), place.try_exists()?) {
         (true, true) => return Err(in_use(&place)),
-        // Its node was deleted without a clean-up.
+        // A dangling link, left by a node that was deleted without cleanup.
         (true, false) => fs::remove_file(&place)?,
         (false, true) => fs::remove_dir(&place).map_err(|_| in_use(&place))?,
         (false, false) => {}
@@ -67,7 +69,7 @@ pub fn publish_root(options: &Options, host_root: &Path) -> io::Result<()> {
     symlink(relative(&parent.canonicalize()?, &options.root_dir.canonicalize()?), place)
 }
 
-/// Publishes the logs of pods in `/var/log`, unless the directories there are in use.
+/// Exposes pod logs under `/var/log`, unless the target directories are in use.
 pub fn publish_logs(options: &Options, host_root: &Path) -> io::Result<()> {
     let mut mounts = log_mounts(options, host_root).to_vec();
     mounts.retain(|(ours, place)| !is_same(ours, place));
@@ -75,7 +77,8 @@ pub fn publish_logs(options: &Options, host_root: &Path) -> io::Result<()> {
     mounts.iter().try_for_each(|(ours, place)| Linux.bind(fs::File::open(ours)?.as_fd(), place))
 }
 
-/// Returns the lock on an empty mount point. Without it, agents that start together would mount their logs on top of each other.
+/// Locks an empty mount point, so that agents starting concurrently do not mount their log directories over
+/// each other.
 fn reserve(place: &Path) -> io::Result<fs::File> {
     let lock = || {
         let dir = fs::File::open(place)?;
@@ -86,10 +89,11 @@ fn reserve(place: &Path) -> io::Result<fs::File> {
         }
     };
     fs::create_dir_all(place.parent().unwrap_or(place))?;
-    // Other users must not be able to take the lock. The mount hides this mode.
+    // Mode 0700 prevents other users from taking the lock. It has no effect once the directory is mounted
+    // over.
     fs::DirBuilder::new().recursive(true).mode(0o700).create(place)?;
     let mut dir = lock()?;
-    // The mounted directory was deleted without a clean-up.
+    // The mount's source directory was deleted without being unmounted.
     if dir.metadata()?.nlink() == 0 {
         if Linux.is_mount_point(place)? && fs::metadata(place)?.nlink() == 0 {
             Linux.unmount(place)?;
@@ -102,7 +106,7 @@ fn reserve(place: &Path) -> io::Result<fs::File> {
     Ok(dir)
 }
 
-/// Removes what this node has published, and nothing of another.
+/// Removes the paths that this node published. Leaves those of other nodes.
 pub fn withdraw(options: &Options) -> io::Result<()> {
     let Some(host_root) = &options.host_root else { return Ok(()) };
     for (ours, place) in log_mounts(options, host_root) {
@@ -128,20 +132,20 @@ fn is_same(one: &Path, other: &Path) -> bool {
     identity(one).is_some_and(|one| Some(one) == identity(other))
 }
 
-/// The way from a directory to a path. Both are absolute and free of links.
+/// Returns the relative path from directory `from` to `to`. Both must be canonical.
 fn relative(from: &Path, to: &Path) -> PathBuf {
     let common = from.components().zip(to.components()).take_while(|(a, b)| a == b).count();
     let up = from.components().skip(common).map(|_| Component::ParentDir);
     up.chain(to.components().skip(common)).collect()
 }
 
-/// `path` with `new` in the place of the prefix `old`, if it has that.
+/// Replaces the prefix `old` of `path` with `new`. Returns `None` if the prefix does not match.
 pub fn rebased(path: &Path, old: &str, new: &Path) -> Option<PathBuf> {
-    // To join nothing would end the path with a slash.
+    // `join` with an empty path would add a trailing slash.
     Some(new.components().chain(path.strip_prefix(old).ok()?.components()).collect())
 }
 
-/// The pod with its hostPath volumes where they are on this node.
+/// Rewrites well-known paths in a pod's hostPath volumes to this node's directories.
 pub fn localize(options: &Options, pod: Arc<Pod>) -> Arc<Pod> {
     let here = |text: &str| {
         let path = Path::new(text);

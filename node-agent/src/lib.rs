@@ -1,20 +1,22 @@
 //! The node agent: runs the pods bound to its node, as a kubelet does.
 //!
-//! # The problem
+//! # Overview
 //!
-//! The API says which pods a node is to run; a container runtime knows which containers run. The agent makes
-//! the second follow the first, for as long as both live, whoever of them (or the agent itself) dies meanwhile.
+//! The API server specifies which pods a node should run, and the container runtime reports which containers
+//! are running. The agent reconciles the two, and tolerates crashes of the API server, the runtime and the
+//! agent itself.
 //!
-//! # The promise
+//! # Guarantees
 //!
-//! - What the API wants runs; what it no longer wants is stopped with its grace, cleaned up, and only then
-//!   deleted from the API.
-//! - **N1**: losing the agent, the runtime or the API stops no running container. A new agent finds everything
-//!   it needs on the labels and annotations of what runs ([`cri::labels`]) and adopts it without a restart.
-//! - A pod's status is what was observed, in upstream's words, and its phase never goes back.
-//! - Pods the API does not have are removed, but never before the API's list was complete.
+//! - Pods bound to the node run. Deleted pods are stopped gracefully and cleaned up before they are removed
+//!   from the API.
+//! - **N1**: losing the agent, the runtime or the API server never stops a running container. A restarted
+//!   agent recovers its state from container labels and annotations ([`cri::labels`]) and adopts containers
+//!   without restarting them.
+//! - Pod status reflects the observed state and uses upstream's wording. The phase never regresses.
+//! - Pods that are missing from the API are removed, but only after the initial pod list is complete.
 //!
-//! # The picture
+//! # Architecture
 //!
 //! ```text
 //!        API (trait Objects, through the client)                    CRI v1 (a unix socket)
@@ -25,22 +27,22 @@
 //!          ^                          |
 //!          |                          +--> pod::report --> pods/status, in batches
 //!   node::register, node::lease --> Node, Lease         server: logs, exec, attach, port-forward, stats
-//!   plugin_watcher, device, dra: plugins of the node    pod_resources: who has which device
+//!   plugin_watcher, device, dra: node plugins           pod_resources: device assignments
 //! ```
 //!
-//! The life of a pod: volumes are set up, a sandbox gives it its network, init containers run in turn, its
-//! containers start, probes say when it is ready. Each step is an action of a plan that is made anew after
-//! everything that happens ([`pod::plan`]); no step is remembered but in the runtime.
+//! To start a pod, the agent sets up volumes, creates a sandbox with its network, runs init containers in
+//! order, starts the regular containers, and probes for readiness. Each step is an action in a plan that is
+//! recomputed after every change ([`pod::plan`]). Progress is recorded only in the runtime.
 //!
 //! # Limits
 //!
-//! Every bound is in [`limits`]. Workers never wait for their actions, so the number of tasks of a pod is
-//! bounded by its containers, sandboxes and probes.
+//! All limits are defined in [`limits`]. Workers never wait for their actions, so a pod's task count is
+//! bounded by its number of containers, sandboxes and probes.
 //!
-//! # What is deliberately not done
+//! # Non-goals
 //!
-//! The agent does not know which runtime it speaks to, nor how the network is made. All else that it does to its machine for a pod goes
-//! through [`host::Host`], so that a simulated node runs the same logic.
+//! The agent does not depend on a particular runtime or network implementation. All other per-pod operations
+//! on the machine go through [`host::Host`], so simulated nodes run the same logic.
 
 pub mod agent;
 pub mod backup;

@@ -1,5 +1,5 @@
-//! The pod resources API at `pod-resources/kubelet.sock`: which devices and CPUs each container has to itself. Exporters of metrics and network
-//! plugins ask it.
+//! The pod resources API at `pod-resources/kubelet.sock`, which lists each container's devices and exclusive
+//! CPUs. Used by metrics exporters and network plugins.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -78,7 +78,7 @@ impl PodResourcesLister for Service {
 }
 
 impl Service {
-    /// The pods that were admitted and have not ended.
+    /// Returns the pods that were admitted and have not terminated.
     fn active(&self) -> Vec<Arc<Pod>> {
         let mut pods = self.pods.list();
         pods.extend(self.shared.statics.read().values().cloned());
@@ -98,7 +98,7 @@ impl Service {
     fn of_container(&self, pod: &Pod, container: &Container) -> v1::ContainerResources {
         let uid = spec::uid(pod);
         let claims = self.shared.dra.claims(uid);
-        // It has none while its claims are not prepared.
+        // Report no devices until the claims are prepared.
         let used = claim::devices(pod, container, &claims).unwrap_or_default();
         v1::ContainerResources {
             name: container.name.clone(),
@@ -125,7 +125,7 @@ fn devices(by_resource: BTreeMap<String, Ids>) -> Vec<v1::ContainerDevices> {
     present.map(row).collect()
 }
 
-/// Devices of one claim; there is at least one.
+/// Converts the devices of one claim. `devices` must not be empty.
 fn of_claim(devices: &[Used<'_>]) -> v1::DynamicResource {
     let row = |used: &Used<'_>| v1::ClaimResource {
         cdi_devices: used.device.cdi.iter().map(|name| v1::CdiDevice { name: name.clone() }).collect(),

@@ -1,4 +1,4 @@
-//! What every pod's worker shares.
+//! State shared by all pod workers.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -28,85 +28,87 @@ use crate::{
     sys::{Clock, Facts, Kernel, Pressure},
 };
 
-/// Makes network policies hold for a pod with these addresses; whether they do. It is asked before each container starts,
-/// so it must have an end, and be quick where nothing is to be done.
+/// Enforces network policies for a pod with these IPs and returns whether they are in effect. Called before
+/// each container start, so it must have a timeout and return quickly when there is nothing to do.
 pub type Isolate = Arc<dyn Fn(Arc<Pod>, Vec<String>) -> BoxFuture<'static, bool> + Send + Sync>;
 
-/// Says what is wrong with another part of the node, if anything.
+/// Checks another node component and returns an error message if it is unhealthy.
 pub type HealthCheck = Arc<dyn Fn() -> Option<String> + Send + Sync>;
 
-/// Appends the metrics of another part of the node, in the text format of Prometheus.
+/// Appends another node component's metrics in Prometheus text format.
 pub type WriteMetrics = Arc<dyn Fn(&mut String) + Send + Sync>;
 
-/// The parts of the agent that pods need.
+/// The agent components that pod workers use.
 pub struct Shared {
-    /// What the agent was told.
+    /// The agent's configuration.
     pub options: Options,
     /// The container runtime.
     pub runtime: Arc<dyn cri::Runtime>,
-    /// Network policies, if somebody enforces them.
+    /// The network policy hook, if policies are enforced.
     pub isolate: Option<Isolate>,
-    /// What `/healthz` asks.
+    /// The checks run by `/healthz`.
     pub health_checks: Vec<HealthCheck>,
-    /// The Node is not ready while one of them finds a fault.
+    /// Checks that mark the Node as not ready while they fail.
     pub readiness_checks: Vec<HealthCheck>,
-    /// The metrics of other parts of the node, each with its path below `/metrics`. Those without one are shown beside the agent's own.
+    /// Other node components' metrics, each with its path below `/metrics`. An empty path adds them to the
+    /// agent's own page.
     pub metrics: Vec<(&'static str, WriteMetrics)>,
-    /// How long the agent's work takes.
+    /// The agent's latency and error metrics.
     pub measurements: Measurements,
-    /// What keeps logs beyond their container, if anything does.
+    /// The log archive, if log retention is enabled.
     pub log_archive: Option<Arc<dyn crate::LogArchive>>,
-    /// The API.
+    /// The API client.
     pub client: client::Client,
-    /// Events for people.
+    /// The event recorder.
     pub recorder: Recorder,
-    /// Events about pulls that take long. Each recorder lets a pod have only so many, and these must not use up those that say how it ended.
+    /// A separate recorder for pull progress events, so that they do not exhaust the pod's rate limit for
+    /// other events.
     pub progress_recorder: Recorder,
-    /// Files and connections of pods.
+    /// Access to pod files and connections to pods.
     pub host: Arc<dyn Host>,
-    /// Mounts and owners.
+    /// Mount and file ownership operations.
     pub kernel: Arc<dyn Kernel>,
-    /// The time.
+    /// The wall clock.
     pub clock: Clock,
-    /// ConfigMaps and Secrets.
+    /// The cache of ConfigMaps and Secrets that pods reference.
     pub references: References,
-    /// Storage drivers and what they are busy with.
+    /// CSI drivers and their pending operations.
     pub csi: csi::Drivers,
-    /// Device plugins and who has their devices.
+    /// Device plugins and device assignments.
     pub devices: device::Plugins,
     /// DRA drivers and the claims that they have prepared.
     pub dra: dra::Drivers,
-    /// Services, for variables.
+    /// Services, for service environment variables.
     pub services: Informer<Service>,
-    /// The Node of this agent, and no other.
+    /// An informer for this agent's Node only.
     pub own_node: Informer<Node>,
-    /// Statuses on their way to the API.
+    /// The pod status writer.
     pub reporter: report::Handle,
-    /// The machine is about to end.
+    /// Whether the machine is shutting down.
     pub shutting_down: watch::Sender<bool>,
-    /// What the node has too little of.
+    /// The active pressure conditions.
     pub pressure: RwLock<BTreeSet<Pressure>>,
-    /// Pods of the node's own manifests.
+    /// The static pods.
     pub statics: RwLock<manifest::Pods>,
-    /// Processor time and memory of the pods.
+    /// The CPU and memory allocated to pods.
     pub allocations: Allocations,
-    /// How containers have ended.
+    /// Container termination counters.
     pub terminations: Terminations,
-    /// Who has which CPUs.
+    /// Exclusive CPU assignments.
     pub cpus: cpu::Cpus,
     /// Plugins that get credentials for registries.
     pub credential_providers: credential_provider::Providers,
-    /// Pulls at once, by pod and by namespace and registry.
+    /// Limits concurrent pulls per pod, and per namespace and registry.
     pub pulls: KeyedMutex<String, { limits::PULLS_MAX }>,
-    /// Who may use which image.
+    /// Access control for pulled images.
     pub pull_records: PullRecords,
-    /// Probes at once.
+    /// Limits concurrent probes.
     pub probes: Arc<Semaphore>,
     /// The pods that are frozen for a volume backup.
     pub probe_pauses: Pauses,
-    /// The machine.
+    /// The machine's capacity and system information.
     pub facts: Facts,
-    /// The node, as pods' statuses show it.
+    /// Node information used in pod status.
     pub node: RwLock<status::Node>,
 }
 
@@ -116,24 +118,24 @@ impl Shared {
         self.node.read().ips.clone()
     }
 
-    /// The recorder of events about a pod.
+    /// Returns an event recorder for a pod.
     pub fn events(&self, pod: &Pod) -> Events {
         Events::new(self.recorder.clone(), pod)
     }
 
-    /// Whether a pod has something that no other may get before all of it has ended.
+    /// Whether a pod holds devices or exclusive CPUs, which cannot be reassigned until it is torn down.
     pub fn is_exclusive_owner(&self, uid: &str) -> bool {
         self.devices.holds(uid) || self.dra.holds(uid) || self.cpus.holds(uid)
     }
 
-    /// A pod has ended: what it had of the node is free.
+    /// Releases a terminated pod's node resources.
     pub fn release(&self, uid: &str) {
         self.devices.release(uid);
         self.cpus.release(uid);
         self.allocations.release(uid);
     }
 
-    /// What all pods together may ask for.
+    /// Returns the total resources allocatable to pods.
     pub fn capacity(options: &Options, facts: &Facts) -> Amount {
         let number = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
         Amount {
@@ -143,7 +145,7 @@ impl Shared {
         }
     }
 
-    /// What pods without limits may use.
+    /// Returns the allocatable resources, which are the effective limits of pods that set none.
     pub fn allocatable(&self) -> Allocatable {
         let Amount { cpu_millis, memory_bytes, .. } = Self::capacity(&self.options, &self.facts);
         Allocatable {

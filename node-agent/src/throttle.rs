@@ -1,9 +1,11 @@
-//! Limits how many lists and watches begin at a time for what one pod refers to.
+//! Limits the concurrent lists and watch requests for the objects that pods reference.
 //!
-//! A pod can name hundreds of ConfigMaps, and all their watches begin again when a server restarts. An HTTP/2 server closes a
-//! connection on which about a hundred small messages wait unread, and with it every other call of the node.
+//! A pod can reference hundreds of ConfigMaps, and all their watches reconnect when a server restarts. An
+//! HTTP/2 server closes the connection once about a hundred small messages are waiting to be read, which
+//! would abort all of the node's other requests.
 //!
-//! All nodes lose their watches together, so a node resumes these one at a time. Its Lease, its Node and its pods do not pass here.
+//! All nodes lose their watches at the same time, so each node resumes them one by one. Requests for its
+//! Lease, Node and pods are not throttled.
 
 use std::sync::{
     Arc,
@@ -24,24 +26,25 @@ use tokio::sync::{Mutex, MutexGuard, Semaphore};
 
 use crate::limits;
 
-/// The verbs, of which lists and watches wait for their turn.
+/// An `Objects` wrapper that limits concurrent list and watch requests.
 pub struct Throttled {
     objects: Arc<dyn Objects>,
     turns: Semaphore,
     pacer: Option<Arc<Pacer>>,
-    /// A watch was started since the last list, so the next one resumes it.
+    /// Whether a watch has started since the last list. If so, the next watch request is a resumption.
     has_watched: AtomicBool,
     is_resuming: AtomicBool,
 }
 
-/// Spreads the resumed watches of one node over time.
+/// Rate-limits watch resumption on this node.
 #[derive(Default)]
 pub struct Pacer {
     turn: Mutex<()>,
 }
 
 impl Pacer {
-    /// The turn lasts until the server has answered, so a slow server slows the pace.
+    /// Waits for the next slot. The guard is held until the server responds, so a slow server reduces the
+    /// rate.
     async fn turn(self: &Arc<Self>) -> MutexGuard<'_, ()> {
         let turn = self.turn.lock().await;
         let watches = u32::try_from(Arc::strong_count(self)).unwrap_or(u32::MAX);
@@ -52,7 +55,7 @@ impl Pacer {
 }
 
 impl Throttled {
-    /// Lets so many begin at a time.
+    /// Allows `at_once` concurrent list and watch requests.
     pub fn new(objects: Arc<dyn Objects>, at_once: usize) -> Self {
         Self {
             objects,
@@ -63,12 +66,12 @@ impl Throttled {
         }
     }
 
-    /// For one informer, whose watch waits for the pacer when it resumes.
+    /// Wraps the client of a single informer, whose resumed watches wait for `pacer`.
     pub fn paced(objects: Arc<dyn Objects>, pacer: Arc<Pacer>) -> Self {
         Self { pacer: Some(pacer), ..Self::new(objects, 1) }
     }
 
-    /// Whether the informer's watch is interrupted, so that its copy may be out of date.
+    /// Whether the informer's watch is interrupted, so that its cache may be stale.
     pub fn is_resuming(&self) -> bool {
         self.is_resuming.load(Ordering::Relaxed)
     }

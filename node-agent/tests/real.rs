@@ -1,7 +1,7 @@
-//! The agent against the real runtime: containers, cgroups, mounts and a network, as root, in a network
-//! namespace of its own. The API is in memory. Without root it says so and passes.
+//! Tests the agent against the real runtime, with containers, cgroups, mounts and networking in a private
+//! network namespace. The API is in memory. Skipped without root.
 //!
-//! The program is its own harness, because it also becomes the pods' shims.
+//! This test has a custom harness, because the binary also serves as the pod shim.
 
 #![expect(clippy::unwrap_used, reason = "a test without a harness is not known as one")]
 
@@ -215,7 +215,7 @@ async fn a_restarted_agent_adopts_it(stage: &mut Stage) {
     assert!(stage.get_page(&ip).await.contains("version: 1"), "it serves without an agent");
     stage.start_agent();
     stage.agent.as_mut().unwrap().handle.ready().await;
-    // Whatever the new agent would do to the pod it does before it answers for it.
+    // Once the restarted agent serves the pod's logs, it has had the chance to act on the pod.
     let (code, _) = stage.fetch("/containerLogs/default/web/web?tailLines=1", &[]).await;
     assert_eq!(code, 200);
     tokio::time::sleep(Duration::from_secs(2)).await;
@@ -253,7 +253,7 @@ async fn a_deleted_pod_leaves_nothing(stage: &mut Stage) {
     }
 }
 
-/// What storage drivers do, from the directories that their manifests name.
+/// Checks mount propagation as CSI drivers use it, through the paths in their manifests.
 async fn mounts_of_a_driver_reach_other_pods(stage: &mut Stage) {
     let pod = |privileged: bool, propagation: &str| {
         json!({

@@ -1,6 +1,7 @@
-//! CRI v1 as a trait, and its client over a unix socket, and the names of images. It knows nothing of pods or of the API.
+//! The CRI v1 trait, its Unix socket client, and image reference parsing. Independent of pods and the
+//! Kubernetes API.
 //!
-//! A crate of its own, so that a change of the node agent does not compile its many calls again.
+//! This is a separate crate so that changes to the node agent do not recompile the gRPC calls.
 
 mod limits;
 pub mod reference;
@@ -14,86 +15,87 @@ pub use proto::cri as v1;
 pub use reference::Reference;
 pub use remote::Remote;
 
-/// Why a call to the runtime failed.
+/// An error from a container runtime call.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct Error {
-    /// What kind of failure.
+    /// The error category.
     pub kind: Kind,
-    /// The runtime's words, as users see them in events.
+    /// The runtime's error message, as shown in events.
     pub message: String,
 }
 
-/// Kinds of failures the agent tells apart.
+/// The error categories that the agent distinguishes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// No such sandbox, container or image.
     NotFound,
-    /// The runtime does not have this call.
+    /// The runtime does not implement this call.
     Unimplemented,
-    /// The call took longer than it may.
+    /// The call timed out.
     Timeout,
-    /// The runtime is not there.
+    /// The runtime is unreachable.
     Unavailable,
-    /// Anything else.
+    /// Any other error.
     Failed,
 }
 
 impl Error {
-    /// A failure of a kind.
+    /// Creates an error of the given kind.
     pub fn new(kind: Kind, message: impl Into<String>) -> Self {
         Self { kind, message: message.into() }
     }
 
-    /// The runtime's words without the code of gRPC before them.
+    /// Returns the runtime's message without the gRPC code prefix.
     pub fn description(&self) -> &str {
         self.message.split_once(" desc = ").map_or(&self.message, |(_, words)| words)
     }
 }
 
-/// How far the pull of an image is. Both numbers are 0 until the registry has answered.
+/// The progress of an image pull. Both fields are 0 until the registry responds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct PullProgress {
-    /// What has arrived.
+    /// Bytes downloaded so far.
     pub downloaded_bytes: u64,
-    /// What there is to download.
+    /// Total bytes to download.
     pub total_bytes: u64,
 }
 
-/// Outcome of a call.
+/// The result of a runtime call.
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// Events of containers; ends when the runtime goes away.
+/// A stream of container events. Ends when the runtime disconnects.
 pub type Events = Pin<Box<dyn Stream<Item = Result<v1::ContainerEventResponse>> + Send>>;
 
 /// Labels that must all match.
 pub type Selector = HashMap<String, String>;
 
-/// CRI v1, both services. Removing or stopping what does not exist is a success, as CRI demands.
+/// The CRI v1 runtime and image services. As CRI requires, stopping or removing a nonexistent object
+/// succeeds.
 #[async_trait]
 pub trait Runtime: Send + Sync + 'static {
     /// Name and version of the runtime.
     async fn version(&self) -> Result<v1::VersionResponse>;
-    /// Its conditions (`RuntimeReady`, `NetworkReady`).
+    /// Returns the runtime conditions (`RuntimeReady`, `NetworkReady`).
     async fn status(&self) -> Result<v1::RuntimeStatus>;
-    /// The ways in which it runs pods, and what each can do.
+    /// Lists the runtime handlers and their features.
     async fn handlers(&self) -> Result<Vec<v1::RuntimeHandler>>;
-    /// Tells it the pod network of this node.
+    /// Sets the node's pod CIDR.
     async fn update_pod_cidr(&self, cidr: &str) -> Result<()>;
 
-    /// Creates and starts a sandbox, and answers its id.
+    /// Creates and starts a sandbox, and returns its ID.
     async fn run_sandbox(&self, config: v1::PodSandboxConfig, handler: &str) -> Result<String>;
-    /// Stops a sandbox and all in it, and gives its network back.
+    /// Stops a sandbox and its containers, and releases its network resources.
     async fn stop_sandbox(&self, id: &str) -> Result<()>;
-    /// Removes a sandbox and all in it.
+    /// Removes a sandbox and its containers.
     async fn remove_sandbox(&self, id: &str) -> Result<()>;
-    /// One sandbox.
+    /// Returns the status of a sandbox.
     async fn sandbox_status(&self, id: &str) -> Result<v1::PodSandboxStatus>;
-    /// The sandboxes with these labels.
+    /// Lists the sandboxes that match `labels`.
     async fn list_sandboxes(&self, labels: Selector) -> Result<Vec<v1::PodSandbox>>;
 
-    /// Creates a container, and answers its id.
+    /// Creates a container and returns its ID.
     async fn create_container(
         &self,
         sandbox_id: &str,
@@ -102,63 +104,63 @@ pub trait Runtime: Send + Sync + 'static {
     ) -> Result<String>;
     /// Starts a created container.
     async fn start_container(&self, id: &str) -> Result<()>;
-    /// Stops a container: its stop signal, then SIGKILL after `grace_s` seconds.
+    /// Sends a container its stop signal, then SIGKILL after `grace_s` seconds.
     async fn stop_container(&self, id: &str, grace_s: i64) -> Result<()>;
-    /// Removes a container, stopping it first if it must.
+    /// Removes a container, stopping it first if necessary.
     async fn remove_container(&self, id: &str) -> Result<()>;
-    /// The containers with these labels.
+    /// Lists the containers that match `labels`.
     async fn list_containers(&self, labels: Selector) -> Result<Vec<v1::Container>>;
-    /// One container.
+    /// Returns the status of a container.
     async fn container_status(&self, id: &str) -> Result<v1::ContainerStatus>;
-    /// Changes the limits of a container.
+    /// Updates a container's resource limits.
     async fn update_container(&self, id: &str, limits: v1::LinuxContainerResources) -> Result<()>;
-    /// Changes the limits of a sandbox, which hold for all in it together.
+    /// Updates a sandbox's resource limits, which apply to all of its containers combined.
     async fn update_sandbox(&self, id: &str, limits: v1::LinuxContainerResources) -> Result<()>;
-    /// Opens a container's log file anew after the agent moved it.
+    /// Reopens a container's log file after rotation.
     async fn reopen_log(&self, id: &str) -> Result<()>;
-    /// Runs a command in a container to its end; `timeout_s` 0 for none.
+    /// Runs a command in a container to completion. A `timeout_s` of 0 disables the timeout.
     async fn exec_sync(&self, id: &str, command: Vec<String>, timeout_s: i64)
     -> Result<v1::ExecSyncResponse>;
-    /// Prepares a streaming exec, and answers where to connect.
+    /// Prepares an exec session and returns its streaming URL.
     async fn exec(&self, request: v1::ExecRequest) -> Result<String>;
-    /// Prepares a streaming attach, and answers where to connect.
+    /// Prepares an attach session and returns its streaming URL.
     async fn attach(&self, request: v1::AttachRequest) -> Result<String>;
-    /// Prepares port forwarding, and answers where to connect.
+    /// Prepares port forwarding and returns its streaming URL.
     async fn port_forward(&self, request: v1::PortForwardRequest) -> Result<String>;
-    /// What containers use.
+    /// Returns the resource usage of all containers.
     async fn container_stats(&self) -> Result<Vec<v1::ContainerStats>>;
-    /// What sandboxes use.
+    /// Returns the resource usage of all sandboxes.
     async fn sandbox_stats(&self) -> Result<Vec<v1::PodSandboxStats>>;
-    /// What happens to containers from now on.
+    /// Subscribes to container events.
     async fn events(&self) -> Result<Events>;
 
-    /// The images present.
+    /// Lists the images on the node.
     async fn list_images(&self) -> Result<Vec<v1::Image>>;
-    /// One image, if present.
+    /// Returns an image, or `None` if it is not on the node.
     async fn image(&self, name: &str) -> Result<Option<v1::Image>>;
-    /// Gets an image, and answers its id.
+    /// Pulls an image and returns its ID.
     async fn pull_image(
         &self,
         name: &str,
         auth: Option<v1::AuthConfig>,
         sandbox: v1::PodSandboxConfig,
     ) -> Result<String>;
-    /// How far the pull of an image is, if one is under way and the runtime says. CRI does not ask that of it.
+    /// Returns the progress of an active image pull, if the runtime reports it. CRI does not require this.
     async fn pull_progress(&self, name: &str) -> Result<Option<PullProgress>>;
     /// Removes an image.
     async fn remove_image(&self, id: &str) -> Result<()>;
-    /// Where images are, and how much room they take.
+    /// Returns the location and usage of the image filesystem.
     async fn image_fs(&self) -> Result<v1::ImageFsInfoResponse>;
 }
 
-/// The digests of an exec: what a probe needs.
+/// Returns an exec's stdout followed by its stderr, for use as probe output.
 pub fn exec_output(response: &v1::ExecSyncResponse) -> String {
     let mut text = String::from_utf8_lossy(&response.stdout).into_owned();
     text.push_str(&String::from_utf8_lossy(&response.stderr));
     text
 }
 
-/// The image of a container as its pod names it, or its ID where the runtime has not kept the name.
+/// Returns the image name from the pod spec, or the image ID if the runtime did not record the name.
 pub fn image_name(image: v1::ImageSpec) -> String {
     if image.user_specified_image.is_empty() { image.image } else { image.user_specified_image }
 }

@@ -1,12 +1,12 @@
-//! Every bound of the client, with its unit, its value and the reason for it.
+//! Timeouts and size limits of the client.
 
 use std::time::Duration;
 
-/// Unary CRI calls that should be immediate. Upstream's `runtimeRequestTimeout`.
+/// Timeout for short unary CRI calls. Matches upstream's `runtimeRequestTimeout`.
 pub const CRI_TIMEOUT: Duration = Duration::from_secs(120);
-/// An image pull; large images over slow links take long.
+/// Timeout for an image pull. Allows for large images on slow links.
 pub const PULL_TIMEOUT: Duration = Duration::from_secs(30 * 60);
-/// Time a stop may take beyond its grace before the call is given up and repeated.
+/// Time allowed beyond the grace period before a stop call times out and is retried.
 pub const STOP_MARGIN: Duration = Duration::from_secs(60);
-/// Bytes of one CRI answer: a listing of every container of a full node with room to spare.
+/// Maximum size of a CRI response. Comfortably fits the container list of a full node.
 pub const CRI_MESSAGE_BYTES_MAX: usize = 64 << 20;

@@ -1,12 +1,14 @@
-//! Follows the search path of a pod in its place, as CoreDNS's plugin of this name does.
+//! Resolves a pod's search path on the server, like the CoreDNS `autopath` plugin.
 //!
-//! With `ndots:5`, a pod in `shop` that wants `example.com` first asks for `example.com.shop.svc.cluster.local`, and
-//! then tries two or more other domains before the name itself. When its first question has no answer, we try the others,
-//! and answer with an alias to the first name that exists.
+//! With `ndots:5`, a pod in namespace `shop` that resolves `example.com` first queries
+//! `example.com.shop.svc.cluster.local`, then the name under two or more other search domains, and finally
+//! the name itself. If the first name does not exist, the server tries the remaining names on the pod's
+//! behalf and responds with a CNAME to the first one that exists.
 
 use hickory_server::proto::rr::Name;
 
-/// The names that a pod of this namespace would try after this one. None unless this is its first try.
+/// Returns the names that a pod in `namespace` would try after `name`, or `None` if `name` is not its first
+/// attempt.
 pub fn next_names(name: &Name, namespace: &str, domain: &Name, host_search: &[Name]) -> Option<Vec<Name>> {
     let services = domain.prepend_label("svc").ok()?;
     let first = services.prepend_label(namespace).ok().filter(|first| first.zone_of(name))?;

@@ -1,7 +1,7 @@
-//! The zone `clusterset.local` (KEP-1645). Pure.
+//! The `clusterset.local` zone (KEP-1645). Performs no I/O.
 //!
-//! An import is known by its derived Service and that Service's slices, which are in the import's namespace. So nobody can make a name in
-//! a namespace in which they cannot write.
+//! A ServiceImport is resolved through its derived Service and that Service's EndpointSlices, which are in
+//! the import's namespace. Users can therefore only create names in namespaces that they can write to.
 
 use std::{net::IpAddr, sync::LazyLock};
 
@@ -17,7 +17,7 @@ pub const DOMAIN: &str = "clusterset.local.";
 pub static ZONE: LazyLock<Zone> =
     LazyLock::new(|| Zone { domain: Name::from_ascii(DOMAIN).expect("the domain is a DNS name") });
 
-/// Answers a query for a name of the zone.
+/// Answers a query for a name in the zone.
 pub fn answer(table: &Table, name: &Name, kind: RecordType) -> Answer {
     let Some(labels) = zone::labels(name, usize::from(ZONE.domain.num_labels())) else {
         return Answer::default();
@@ -28,7 +28,8 @@ pub fn answer(table: &Table, name: &Name, kind: RecordType) -> Answer {
         ["dns-version"] => {
             zone::only(kind == RecordType::TXT, name, vec![RData::TXT(TXT::new(vec!["1.0.0".to_owned()]))])
         }
-        // The specification gives one cluster no address, but its name has those of endpoints below it.
+        // The multicluster DNS specification defines no records for `CLUSTER.SERVICE.NAMESPACE.svc`, but that
+        // name exists as the parent of the cluster's endpoint names.
         [cluster, service, namespace, "svc"] if !cluster.starts_with('_') => {
             let endpoints = imports.endpoints(namespace, service);
             let mut hosts = endpoints.iter().filter_map(|one| one.hostname.as_ref()?.split_once('.'));
@@ -41,7 +42,7 @@ pub fn answer(table: &Table, name: &Name, kind: RecordType) -> Answer {
     }
 }
 
-/// Imports in the place of Services.
+/// A `Source` that resolves ServiceImports instead of Services.
 struct Imports<'a>(&'a Table);
 
 impl Source for Imports<'_> {
@@ -49,7 +50,7 @@ impl Source for Imports<'_> {
         self.0.service(namespace, self.0.derived_service(namespace, name)?)
     }
 
-    /// Only those of headless imports have names: `HOST.CLUSTER`.
+    /// Only endpoints of headless imports have names, of the form `HOST.CLUSTER`.
     fn endpoints(&self, namespace: &str, service: &str) -> Vec<Endpoint> {
         let derived = self.0.derived_service(namespace, service);
         let headless =

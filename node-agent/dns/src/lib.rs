@@ -15,17 +15,19 @@
 //! | `<node>` | A, AAAA: the internal addresses of a node whose name has no dot |
 //! | `dns-version.<domain>` | TXT: the version of the specification, 1.1.0 |
 //!
-//! It follows the Kubernetes DNS specification 1.1.0. A name that exists without records of the type asked for is
-//! answered empty (NOERROR), one that does not exist with NXDOMAIN, both with the zone's SOA.
+//! The server implements the Kubernetes DNS specification 1.1.0. A name without records of the requested type
+//! gets an empty NOERROR response, and a nonexistent name gets NXDOMAIN. Both include the zone's SOA.
 //!
-//! Imported Services have the same names below `clusterset.local`, where an endpoint is `<host>.<cluster>`.
+//! Imported Services use the same naming scheme under `clusterset.local`, with endpoints named
+//! `<host>.<cluster>`.
 //!
-//! The [`Feed`] runs in the agent and the [`Server`] may run in another process, which goes on answering while the agent is away.
+//! The [`Feed`] runs in the agent. The [`Server`] can run in a separate process, which keeps serving while
+//! the agent is down.
 //!
-//! The ConfigMap `kube-system/kube-dns` names stub domains and upstream servers, and switches autopath on.
+//! The ConfigMap `kube-system/kube-dns` configures stub domains, upstream servers and autopath.
 //!
-//! Bounds: at most [`limits::FORWARDS_MAX`] forwarded queries are under way, further ones are refused; an idle TCP
-//! connection is closed after [`limits::TCP_IDLE`].
+//! Limits: forwarded queries beyond [`limits::FORWARDS_MAX`] in flight are refused, and idle TCP connections
+//! are closed after [`limits::TCP_IDLE`].
 
 mod autopath;
 mod cluster_set;

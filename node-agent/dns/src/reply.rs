@@ -1,11 +1,11 @@
-//! What a client is told.
+//! The result of resolving a query.
 
 use hickory_server::proto::{op::ResponseCode, rr::Record};
 
-/// The parts of a response that depend on the answer.
+/// The parts of a DNS response that depend on the lookup result.
 pub struct Reply {
     pub code: ResponseCode,
-    /// Whether the name is one of the cluster.
+    /// Whether the name belongs to the cluster.
     pub authoritative: bool,
     pub answers: Vec<Record>,
     pub authorities: Vec<Record>,
@@ -13,7 +13,7 @@ pub struct Reply {
 }
 
 impl Reply {
-    /// Without records.
+    /// Creates a reply without records.
     pub fn empty(code: ResponseCode) -> Self {
         Self { code, authoritative: false, answers: vec![], authorities: vec![], additionals: vec![] }
     }

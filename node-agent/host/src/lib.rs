@@ -1,4 +1,4 @@
-//! What changes a machine, and the process setup that all binaries share.
+//! Machine installation and administration, and the process setup that all binaries share.
 //!
 //! ```text
 //!   program       configuration files, the log, the runtime and signals    (every binary)
@@ -11,17 +11,17 @@
 //!   simulated     thousands of simulated nodes in one process              (`kontiki simulate`)
 //!   rotate        local credentials for a new CA                           (`kontiki rotate`)
 //!   restore       a cluster from a backup, or from its last server         (`kontiki restore`)
-//!   upgrade       another binary for the whole cluster, and the way back   (`kontiki upgrade`)
+//!   upgrade       cluster-wide binary upgrades and rollbacks               (`kontiki upgrade`)
 //!   data_dir      which files in a data directory are Kontiki's            (`kontiki install`, `uninstall`)
 //!   volumes       local persistent volumes and their trash                 (`kontiki volume`)
 //!   addon         Prometheus in the cluster                                (`kontiki addon`)
 //!   kubeconfig    the user's kubeconfig, and requests as that user         (`kontiki history`, `logs`)
-//!   status        what answers now, seen from a server or a node           (`kontiki status`)
-//!   doctor        what is wrong with a machine, and how to mend it         (`kontiki doctor`)
+//!   status        current cluster health, from a server or a node          (`kontiki status`)
+//!   doctor        machine diagnostics and suggested fixes                  (`kontiki doctor`)
 //!   disk_reserve  space that is released when the disk is full             (`kontiki server`, `agent`)
 //! ```
 //!
-//! The single-role binaries use only `program`, and leave out the feature `cluster`.
+//! The single-role binaries use only `program` and disable the `cluster` feature.
 
 #[cfg(feature = "cluster")]
 pub mod addon;

@@ -1,4 +1,4 @@
-//! Bounds what one namespace adds to a snapshot, so that it cannot fill the memory of the proxy that all share.
+//! Limits how much one namespace adds to a snapshot, so that it cannot exhaust the shared proxy's memory.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashSet},
@@ -10,7 +10,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 
 use crate::snapshot::Snapshot;
 
-/// Leaves out the newest objects of each namespace that has more than `bytes_max` of JSON. Returns those namespaces.
+/// Drops the newest objects of each namespace whose JSON exceeds `bytes_max`. Returns the affected
+/// namespaces.
 pub fn enforce(snapshot: &mut Snapshot, bytes_max: usize) -> BTreeSet<String> {
     let mut entries = Vec::new();
     retain(snapshot, &mut |kind, metadata, bytes| {
@@ -38,13 +39,14 @@ pub fn enforce(snapshot: &mut Snapshot, bytes_max: usize) -> BTreeSet<String> {
 /// Namespace, name and kind.
 type Id = (String, String, &'static str);
 
-/// Takes the kind of an object, its metadata and a function that measures it. Returns whether it stays.
+/// Given an object's kind, its metadata and a function that returns its size, decides whether to keep it.
 type Filter<'a> = dyn FnMut(&'static str, &ObjectMeta, &dyn Fn() -> usize) -> bool + 'a;
 
-/// Sorts in the order in which objects are admitted, which is the same on all nodes.
+/// An object that counts against its namespace's budget. Entries sort in the order in which objects are
+/// admitted, which is the same on all nodes.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Entry {
-    /// Policies come first: a Service that outlasted its policy would be called without TLS.
+    /// Policies sort first: a Service admitted without its policy would be contacted without TLS.
     is_optional: bool,
     created: Option<Time>,
     id: Id,

@@ -1,4 +1,4 @@
-//! Divides the proxy's connections and memory among its clients, over all ports.
+//! Shares the proxy's connection and memory capacity among clients, across all ports.
 
 use std::{
     net::IpAddr,
@@ -14,34 +14,36 @@ use nix::libc;
 
 use crate::limits;
 
-/// The budgets of a proxy.
+/// The proxy's connection and memory budgets.
 pub struct Capacity {
     connections: Budget,
     bytes: Budget,
 }
 
-/// What an open connection is charged.
+/// The budget held by an open connection.
 pub struct ConnectionPermit {
     client: Tenant,
     _permits: [Permit; 2],
-    /// The HTTP/2 receive window, which is charged with the first large upload.
+    /// Permit for the HTTP/2 receive window, acquired on the first large upload.
     window: OnceLock<Permit>,
 }
 
-/// What a request and its response are charged.
+/// The budget held by a request and its response.
 pub struct RequestPermit {
     bytes: Arc<Permit>,
-    /// The largest frame of the response that the permit covers.
+    /// The largest response frame size that the permit covers.
     frame_bytes: usize,
 }
 
-/// Response data that keeps its request charged. HTTP/2 may buffer it long after the body has ended.
+/// Response data that holds its request's memory permit, because HTTP/2 may buffer the data long after the
+/// body has ended.
 struct ChargedData {
     data: Bytes,
     _permit: Arc<Permit>,
 }
 
-/// A budget of which one address may take most, because it may be a load balancer or a NAT gateway.
+/// Creates a budget in which one address may use most of the capacity, since it may be a load balancer or NAT
+/// gateway.
 pub fn client_budget(capacity: usize) -> Budget {
     let floor = capacity / limits::CLIENT_FLOOR_DIVISOR;
     let guaranteed = floor.div_ceil(limits::CLIENTS_GUARANTEED);
@@ -49,24 +51,27 @@ pub fn client_budget(capacity: usize) -> Budget {
     Budget::new(Limits { capacity, share, reserve: 0 })
 }
 
-/// The tenant that a client is counted as.
+/// Returns the tenant to which a client's usage is charged.
 pub fn tenant(client: IpAddr) -> Tenant {
     Tenant::Address(subscriber(client))
 }
 
-/// Keeps the kernel from queueing megabytes for a TCP peer that does not read. Best effort: the connection also works without it.
+/// Keeps the kernel from queueing megabytes for a TCP peer that does not read. Errors are ignored, because
+/// the connection also works without this limit.
 #[expect(unsafe_code, reason = "neither nix nor rustix has TCP_NOTSENT_LOWAT")]
 pub fn limit_unsent(socket: &impl AsFd) {
     let (fd, bytes) = (socket.as_fd().as_raw_fd(), limits::UNSENT_BYTES_MAX);
     let length = size_of_val(&bytes) as libc::socklen_t;
-    // SAFETY: the descriptor is borrowed, and the pointer and length describe `bytes`, which outlives the call.
+    // SAFETY: the descriptor is borrowed, and the pointer and length describe `bytes`, which outlives the
+    // call.
     unsafe {
         libc::setsockopt(fd, libc::IPPROTO_TCP, libc::TCP_NOTSENT_LOWAT, (&raw const bytes).cast(), length)
     };
 }
 
 impl Capacity {
-    /// Clients get two thirds of the memory, and the plan the rest. Connections alone get half, which leaves room for their requests.
+    /// Assigns two thirds of the memory to clients and the rest to the routing plan. Connections may use at
+    /// most half of the total, which leaves room for their requests.
     pub fn new(memory_bytes: u64) -> Self {
         let memory_bytes = usize::try_from(memory_bytes).unwrap_or(usize::MAX);
         Self {
@@ -75,7 +80,7 @@ impl Capacity {
         }
     }
 
-    /// Charges a connection, unless the client has reached its share.
+    /// Reserves capacity for a connection. Returns `None` if the client has used up its share.
     pub fn admit_connection(&self, client: IpAddr) -> Option<ConnectionPermit> {
         let client = tenant(client);
         let connection = self.connections.try_acquire(&client)?;
@@ -83,7 +88,7 @@ impl Capacity {
         Some(ConnectionPermit { client, _permits: [connection, bytes], window: OnceLock::new() })
     }
 
-    /// Charges a request for its head and for the buffers that its body can fill.
+    /// Reserves memory for a request's head and body buffers.
     pub fn admit_request<B: Body>(
         &self,
         connection: &ConnectionPermit,
@@ -107,7 +112,7 @@ impl Capacity {
             + uri.authority().map_or(0, |authority| authority.as_str().len())
             + uri.path_and_query().map_or(0, |path| path.as_str().len())
             + headers.sum::<usize>();
-        // The head exists twice: parsed, and encoded for the pod.
+        // The request head is held twice: parsed, and re-encoded for the backend.
         let bytes = limits::REQUEST_BYTES + 2 * head + length.min(limits::UPLOAD_BYTES);
         let bytes = Arc::new(self.bytes.try_acquire_many(&tenant(client), bytes)?);
         Some(RequestPermit { bytes, frame_bytes: limits::SMALL_FRAME_BYTES })
@@ -115,8 +120,9 @@ impl Capacity {
 }
 
 impl RequestPermit {
-    /// Charges a frame of the response, unless the client has reached its share. Buffers grow with the largest frame, so a stream of
-    /// small events stays cheap. `remaining` is the length of the rest of the body, if known.
+    /// Reserves memory for a response frame. Returns `None` if the client has used up its share. The
+    /// reservation grows with the largest frame, so a stream of small events stays cheap. `remaining` is the
+    /// remaining body length, if known.
     pub fn charge(&mut self, data: Bytes, remaining: Option<u64>) -> Option<Bytes> {
         if data.len() > self.frame_bytes {
             let mut bytes = (data.len() - self.frame_bytes) * limits::BUFFERED_FRAMES;

@@ -1,7 +1,7 @@
-//! Messages between the agent and the proxy: a length of four bytes, big-endian, and so many bytes.
+//! Messages between the agent and the proxy, each prefixed by a four-byte big-endian length.
 //!
-//! The agent sends a snapshot as JSON, or nothing. The proxy answers each message with its metrics as text. It can ask for
-//! nothing, since it may be in the hands of a client.
+//! The agent sends a JSON snapshot or an empty message. The proxy responds to each with its metrics as text.
+//! The proxy cannot send requests, because a client may have compromised it.
 
 use std::io;
 

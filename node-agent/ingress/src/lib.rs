@@ -1,20 +1,23 @@
-//! Requests from outside find the pods of a Service: Ingress and the Gateway API, on every node.
+//! Routes external traffic to the pods of a Service. Implements Ingress and the Gateway API on every node.
 //!
 //! ```text
 //!   agent:   informers, Secrets --routes::Plan (pure)--> events, and a snapshot of the objects that the plan read
 //!                                                                    | Unix socket
 //!   proxy:   routes::Plan again --> listeners and rules of each port <-/
 //!                                                  |
-//!   client --listen: TCP, TLS by server name, UDP--+--> bytes as they are -------------------> pod
+//!   client --listen: TCP, TLS by server name, UDP--+--> passthrough -------------------------> pod
 //!                                                   \-> proxy: host, path --guards--upstream--> pod
 //! ```
 //!
-//! The proxy parses what strangers send, so it is a [`process`] without root and without credentials. It outlives the agent.
+//! The proxy parses untrusted input, so it runs as an unprivileged [`process`] without credentials. It
+//! outlives the agent.
 //!
-//! A change of objects makes a new plan, which the next request uses: no connection ends. Pods are called directly, not
-//! through the Service's address. Ports are listened on while there is an Ingress or Gateway of ours that wants them.
+//! Object changes produce a new plan, which applies to the next request without closing any connection. The
+//! proxy connects directly to pods, bypassing the Service IP. It listens on a port only while one of its
+//! Ingresses or Gateways needs it.
 //!
-//! Bounds: [`limits`]. Bodies are passed on as they come; only a small one is held, if its route asks for retries.
+//! See [`limits`] for resource limits. Bodies are streamed, except that a small body is buffered if its route
+//! enables retries.
 
 mod budget;
 mod capacity;

@@ -1,4 +1,5 @@
-//! All that the proxy knows of the cluster. The agent sends it whole after each change, so the proxy needs no credentials.
+//! The proxy's entire view of the cluster. The agent sends it in full after each change, so the proxy needs
+//! no credentials.
 
 use std::sync::Arc;
 
@@ -12,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::upstream::Topology;
 
-/// What a plan is made of.
+/// The inputs of a plan.
 #[derive(Default, Serialize, Deserialize)]
 pub struct Snapshot {
     pub topology: Topology,
@@ -26,7 +27,7 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    /// What the node serves. The agent and the proxy come to the same plan.
+    /// Builds the node's routing plan. The agent and the proxy compute the same result.
     pub fn plan(&self, backends: &mut Backends<'_>, lookup: Lookup<'_>, patterns: &pattern::Cache) -> Plan {
         let is_idle = self.ingresses.is_empty() && self.gateway_api.is_none();
         let mut plan = Plan::new(if is_idle { Claims::default() } else { Claims::read(lookup) }, patterns);

@@ -1,4 +1,4 @@
-//! What is remembered of a pod, so that its logs can be found and labelled after it is gone.
+//! Pod metadata stored with the logs, so that they can be searched and labeled after the pod is deleted.
 
 use std::collections::BTreeMap;
 
@@ -14,21 +14,22 @@ pub struct Identity {
     pub(crate) name: String,
     pub(crate) uid: String,
     pub(crate) labels: BTreeMap<String, String>,
-    /// The controller of the pod, and then the controller of that.
+    /// The pod's controller, followed by that controller's owner.
     pub(crate) owners: Vec<Owner>,
 }
 
 /// An object that controls a pod.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Owner {
-    /// Such as `ReplicaSet`.
+    /// The owner's kind, such as `ReplicaSet`.
     pub kind: String,
-    /// Its name.
+    /// The owner's name.
     pub name: String,
 }
 
 impl Identity {
-    /// From the metadata of a pod. Labels beyond 8 KiB are left out, and so is a controller whose name no object can have.
+    /// Creates an identity from pod metadata. Omits labels beyond 8 KiB, and a controller whose name is too
+    /// long to be valid.
     pub fn new(
         namespace: &str,
         name: &str,
@@ -53,22 +54,22 @@ impl Identity {
         }
     }
 
-    /// As much as the name of a log directory says.
+    /// Derives the namespace, name and UID from a log directory name.
     pub(crate) fn of_directory(directory: &str) -> Self {
         let mut parts = directory.splitn(3, '_').map(str::to_owned);
         let mut next = || parts.next().unwrap_or_default();
         Self { namespace: next(), name: next(), uid: next(), ..Self::default() }
     }
 
-    /// Whether one of its owners is this one, such as `deployment/web`.
+    /// Whether `workload`, such as `deployment/web`, owns the pod.
     pub(crate) fn belongs_to(&self, workload: &str) -> bool {
         let (kind, name) = workload.split_once('/').unwrap_or_default();
         self.owners.iter().any(|owner| owner.kind.eq_ignore_ascii_case(kind) && owner.name == name)
     }
 }
 
-/// A node may read neither ReplicaSets nor Jobs, but their names tell who made them: a Deployment appends the hash of the template, and a
-/// CronJob the minutes since 1970, which have eight digits.
+/// Infers the owner of a ReplicaSet or Job from its name, because nodes cannot read those objects. A
+/// Deployment appends the template hash, and a CronJob the minutes since the epoch (eight digits).
 fn owner_of(owner: &Owner, labels: &BTreeMap<String, String>) -> Option<Owner> {
     let (name, suffix) = owner.name.rsplit_once('-')?;
     let kind = match owner.kind.as_str() {

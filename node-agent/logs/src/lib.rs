@@ -1,36 +1,41 @@
-//! Logs that outlive their pod on a Kontiki node: kept, searched and forwarded.
+//! Pod log retention, search and forwarding on a Kontiki node.
 //!
-//! # The problem
+//! # Motivation
 //!
-//! The node agent removes a log when it was rotated a few times, when its container is collected and when its pod goes. That is often just
-//! when somebody wants to read it.
+//! The node agent removes a log after a few rotations, when its container is garbage collected, and when its
+//! pod is deleted. Users often need the log just after one of these events.
 //!
-//! # The picture
+//! # Layout
 //!
 //! ```text
 //! pods/NS_POD_UID/CONTAINER/0.log      the runtime writes, the agent rotates and removes, collectors read
 //!        | hard link
 //!        v
-//! KEPT/NS_POD_UID/CONTAINER_0_T.log --- the agent's name is gone ---> CONTAINER_0_T_BYTES.zst --- budget, age ---> removed
+//! KEPT/NS_POD_UID/CONTAINER_0_T.log --- unlinked by the agent ---> CONTAINER_0_T_BYTES.zst --- budget, age ---> removed
 //!                 pod.json              namespace, labels, owner
-//!                 sent.json             how much of each file the receivers have
+//!                 sent.json             forwarded offset of each file
 //! ```
 //!
-//! The [`Archive`] gives each log file a second name, and copies nothing while the file is written. So searching and forwarding have one
-//! place to look, and a file keeps its identity through rotation and compression: container, restart and the time `T` of its first line.
+//! The [`Archive`] hard-links each log file and copies nothing while the file is being written. Search and
+//! forwarding therefore read from a single directory, and a file keeps its identity across rotation and
+//! compression: container, restart count and the timestamp `T` of its first line.
 //!
 //! # Invariants
 //!
-//! - **L1**: no pod waits for a search, a receiver or compression. The lock of the archive is held only to link, stat and open files.
-//! - **L2**: a log is at all times on disk as a link or as a complete compressed file. All state is rebuilt from the directory.
-//! - **L3**: a position moves only after the receiver has taken the lines before it, or has refused them while it took others.
-//! - **L4**: beyond the budget, the namespace that keeps most loses its oldest file.
-//! - **L5**: disk pressure takes nothing from a namespace that retains less than the largest pod uses, or from an archive that is small
-//!   beside its disk.
+//! - **L1**: no pod waits for a search, a receiver or compression. The lock of the archive is held only to
+//!   link, stat and open files.
+//! - **L2**: a log is at all times on disk as a link or as a complete compressed file. All state is rebuilt
+//!   from the directory.
+//! - **L3**: a forwarding position advances only after the receiver has accepted the preceding lines, or has
+//!   rejected them while accepting others.
+//! - **L4**: when the budget is exceeded, the oldest file of the largest namespace is removed.
+//! - **L5**: disk pressure removes no logs from a namespace whose retained logs are smaller than the disk
+//!   usage of the largest pod. It also removes none if the whole archive is small relative to its disk.
 //!
-//! # What is deliberately not done
+//! # Non-goals
 //!
-//! There is no index of the text, and logs stay on their node: they are lost with its disk. For more, forward them.
+//! There is no full-text index, and logs are lost with their node's disk. Forward them if you need indexing
+//! or durability.
 
 mod archive;
 mod budget;

@@ -1,4 +1,5 @@
-//! The lines of a log in CRI's format, `TIME STREAM F|P TEXT`, where `P` marks a part that goes on in the next.
+//! Reads logs in the CRI format, `TIME STREAM F|P TEXT`, where `P` marks a partial line that continues in the
+//! next record.
 
 use std::io;
 
@@ -9,18 +10,18 @@ use crate::{
     segment::Source,
 };
 
-/// A line, or a part of one.
+/// A full or partial log line.
 pub struct Record {
     pub time: Timestamp,
     pub stream: &'static str,
     pub text: Vec<u8>,
-    /// Where it begins in the log.
+    /// Byte offset of the record in the log.
     pub offset: u64,
     is_partial: bool,
 }
 
 impl Record {
-    /// `None` for what a full disk or a crash has left of a line.
+    /// Parses a record. Returns `None` if it is malformed, for example after a crash or on a full disk.
     pub fn parse(raw: &[u8], offset: u64) -> Option<Self> {
         let mut fields = raw.strip_suffix(b"\n").unwrap_or(raw).splitn(4, |byte| *byte == b' ');
         let time = str::from_utf8(fields.next()?).ok()?.parse().ok()?;
@@ -30,43 +31,43 @@ impl Record {
         Some(Self { time, stream, text: fields.next()?.to_vec(), offset, is_partial })
     }
 
-    /// The id of the line, given that of its file.
+    /// Returns the line's ID, derived from the file's ID and the offset.
     pub fn id(&self, file: &str) -> String {
         format!("{file}{:012x}", self.offset)
     }
 }
 
-/// Reads lines one after the other.
+/// A sequential log line reader.
 pub struct Reader {
     source: Source,
-    /// Whether an unfinished last line is read. Otherwise it is left for when it has an end.
+    /// Whether to return an unterminated last line instead of waiting for it to be completed.
     is_final: bool,
     buffer: Vec<u8>,
-    /// How much of the buffer was read.
+    /// Bytes consumed from the buffer.
     used: usize,
-    /// The place of `buffer[used]` in the log.
+    /// The log offset of `buffer[used]`.
     offset: u64,
-    /// The beginning of the next line.
+    /// Lookahead: the start of the next line.
     ahead: Option<Record>,
 }
 
 impl Reader {
-    /// Begins where a line begins.
+    /// Creates a reader at `offset`, which must be the start of a line.
     pub fn new(source: Source, offset: u64, is_final: bool) -> Self {
         Self { source, is_final, buffer: Vec::new(), used: 0, offset, ahead: None }
     }
 
-    /// How many blocks the log has.
+    /// Returns the number of blocks in the log.
     pub fn blocks(&self) -> u64 {
         self.source.bytes().div_ceil(BLOCK_BYTES)
     }
 
-    /// Where to begin in order to go on with the next line.
+    /// Returns the offset of the next line, from which reading can resume.
     pub fn offset(&self) -> u64 {
         self.ahead.as_ref().map_or(self.offset, |ahead| ahead.offset)
     }
 
-    /// Goes to the first line that begins inside a block.
+    /// Seeks to the first line that starts in `block`.
     pub fn seek(&mut self, block: u64) -> io::Result<()> {
         self.buffer.clear();
         (self.used, self.offset, self.ahead) = (0, block * BLOCK_BYTES, None);
@@ -76,7 +77,7 @@ impl Reader {
         Ok(())
     }
 
-    /// The block to begin with so as to miss no line of this time or later, if the times ascend.
+    /// Finds the block from which to read all lines at or after `time`. Assumes ascending timestamps.
     pub fn block_before(&mut self, time: Timestamp) -> io::Result<u64> {
         let (mut low, mut high) = (0, self.blocks());
         while high - low > 1 {
@@ -87,7 +88,7 @@ impl Reader {
         Ok(low)
     }
 
-    /// The next line, with its parts joined.
+    /// Reads the next line, joining partial records.
     pub fn line(&mut self) -> io::Result<Option<Record>> {
         let Some(mut line) = self.part()? else { return Ok(None) };
         while line.is_partial && line.text.len() < LINE_BYTES_MAX {
@@ -118,7 +119,7 @@ impl Reader {
         Ok(self.ahead.take())
     }
 
-    /// The bytes up to the next end of a line.
+    /// Consumes and returns the bytes up to the next newline.
     fn advance(&mut self) -> io::Result<Option<&[u8]>> {
         let length = loop {
             let rest = &self.buffer[self.used..];

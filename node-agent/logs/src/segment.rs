@@ -1,13 +1,14 @@
-//! One log file in the archive: its name, and its bytes whether or not it is compressed.
+//! Naming, compression and reading of a single archived log file (a segment).
 //!
-//! A compressed file is a series of blocks, so that reading can begin anywhere. `zstd -d` reads it too: it skips the headers.
+//! A compressed file is a sequence of independent blocks, which allows random access. `zstd -d` can read it,
+//! because it skips the headers.
 //!
 //! | offset | bytes | content, little-endian |
 //! |---|---|---|
 //! | 0 | 4 | `0x184D2A50`: a skippable frame |
 //! | 4 | 4 | 4: the length of that frame |
 //! | 8 | 4 | N |
-//! | 12 | N | a Zstandard frame with 256 KiB of the log, or with its rest |
+//! | 12 | N | a Zstandard frame with 256 KiB of the log (less in the last block) |
 
 use std::{
     fmt,
@@ -26,17 +27,17 @@ use crate::limits::{BLOCK_BYTES, COMPRESSION_LEVEL};
 const SKIPPABLE: [u8; 8] = [0x50, 0x2A, 0x4D, 0x18, 4, 0, 0, 0];
 const HEADER_BYTES: u64 = 12;
 
-/// Tells a file from the others of its pod. Rotation does not change it.
+/// Identifies a segment within its pod. Stable across rotation.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Name {
-    /// The time of its first line.
+    /// The timestamp of the first line.
     pub first: Timestamp,
     pub container: String,
     pub restart: u32,
 }
 
 impl Name {
-    /// The reverse of `Display`.
+    /// Parses the format written by `Display`.
     pub fn parse(text: &str) -> Option<Self> {
         let mut parts = text.rsplitn(3, '_');
         let first = Timestamp::from_nanosecond(parts.next()?.parse::<i64>().ok()?.into()).ok()?;
@@ -44,7 +45,7 @@ impl Name {
         Some(Self { first, restart, container: parts.next()?.to_owned() })
     }
 
-    /// What the ids of its lines begin with, given the directory of its pod.
+    /// Returns the prefix of this segment's line IDs. `pod` is the pod's directory name.
     pub fn id(&self, pod: &str) -> String {
         Sha256::digest(format!("{pod}/{self}")).iter().take(10).map(|byte| format!("{byte:02x}")).collect()
     }
@@ -56,7 +57,8 @@ impl fmt::Display for Name {
     }
 }
 
-/// Writes the compressed form of a log, durably, with the log's time of modification. Answers the sizes before and after.
+/// Compresses a log into `target`, copies its mtime and fsyncs. Returns the uncompressed and compressed
+/// sizes.
 pub fn compress(from: &Path, mut target: &File, stop: &CancellationToken) -> io::Result<(u64, u64)> {
     let source = File::open(from)?;
     let mut compressor = zstd::bulk::Compressor::new(COMPRESSION_LEVEL)?;
@@ -82,7 +84,7 @@ pub struct Source {
     file: File,
     /// The length of the log when it was opened.
     bytes: u64,
-    /// Where the blocks begin, as far as that was looked up; `None` if the file is not compressed.
+    /// The block offsets discovered so far, or `None` if the file is not compressed.
     starts: Option<Vec<u64>>,
 }
 
@@ -95,7 +97,8 @@ impl Source {
         self.bytes
     }
 
-    /// The log from `offset` to the end of its block; nothing at the end of the log. Damage is `InvalidData` or `UnexpectedEof`.
+    /// Reads from `offset` to the end of its block. Returns an empty buffer at the end of the log, and
+    /// `InvalidData` or `UnexpectedEof` on corruption.
     pub fn read(&mut self, offset: u64) -> io::Result<Vec<u8>> {
         if offset >= self.bytes {
             return Ok(Vec::new());

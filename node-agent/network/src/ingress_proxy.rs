@@ -1,19 +1,21 @@
-//! How the network knows the ingress proxy, which is a process of each node and no pod.
+//! The network identity of the ingress proxy, which is a host process on each node and not a pod.
 //!
-//! Policies know pods by their addresses. So the proxy's connections to pods get an address that nothing else has: the network
-//! address of the node's pod CIDR. The node's own address would not do, since clients of node ports have that, too.
+//! Network policies identify pods by IP address, so the proxy's connections to pods get a unique source
+//! address: the network address of the node's pod CIDR. The node IP is unsuitable because NodePort traffic
+//! also uses it.
 
 use std::net::IpAddr;
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-/// What tells the proxy's packets from others.
+/// The properties that identify the proxy's packets.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct IngressProxy {
-    /// The user that it runs as.
+    /// The proxy's UID.
     pub user: u32,
-    /// `SO_PRIORITY` of those of its sockets that get its address. The others have one of the node.
+    /// The `SO_PRIORITY` of the sockets that use the proxy's source address. Its other sockets use a node
+    /// address.
     pub priority: u8,
 }
 

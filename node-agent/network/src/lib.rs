@@ -1,7 +1,8 @@
 //! Pod network, the service proxy and network policies.
 //!
-//! [`pod`] gives every pod of a node an address and connects nodes. Behind the feature `proxy`, services are translated
-//! to pods, and pods are closed to whom policies do not name, and `clusterset` leads to the pods of other clusters. All of it works with IPv4, with IPv6 and with both.
+//! [`pod`] assigns pod IPs and connects nodes. The `proxy` feature adds Service proxying, network policy
+//! enforcement, and `clusterset`, which connects to pods in other clusters. All support IPv4, IPv6 and
+//! dual-stack.
 
 pub mod address;
 pub mod announce;

@@ -1,4 +1,4 @@
-//! The little of netlink that no library of ours speaks: attributes, and notifications of the kernel.
+//! Netlink support that our dependencies lack: attribute parsing and kernel notifications.
 
 use std::{
     io,
@@ -17,40 +17,40 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::limits;
 
-/// Length, type, flags, sequence number and sender of a message.
+/// Size of the message header: length, type, flags, sequence number and sender.
 pub const HEADER_BYTES: usize = 16;
-/// The bits of an attribute's type that are no flags.
+/// Masks out the flag bits of an attribute type.
 const TYPE_MASK: u16 = 0x3fff;
 
 /// One notification.
 pub struct Message<'a> {
     pub kind: u16,
-    /// The socket whose request caused it.
+    /// The port ID of the socket whose request caused the notification.
     pub sender: u32,
     pub body: &'a [u8],
 }
 
-/// Notifications of the network namespace in which it was opened.
+/// Receives kernel notifications from the network namespace in which it was opened.
 #[derive(Debug)]
 pub struct Subscription(OwnedFd);
 
 impl Subscription {
-    /// Joins the multicast groups of this bit mask. No protocol is that of routes.
+    /// Joins the multicast groups in the bit mask `groups`. A `protocol` of `None` selects rtnetlink.
     pub fn open(protocol: Option<Protocol>, groups: u32) -> io::Result<Self> {
         let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
         let socket = net::socket_with(AddressFamily::NETLINK, SocketType::RAW, flags, protocol)?;
-        // Root of a user namespace may not exceed the machine's limit.
+        // In a user namespace, root cannot exceed the system's buffer limit.
         sockopt::set_socket_recv_buffer_size_force(&socket, limits::NOTIFICATION_BYTES_MAX)
             .or_else(|_| sockopt::set_socket_recv_buffer_size(&socket, limits::NOTIFICATION_BYTES_MAX))?;
         net::bind(&socket, &SocketAddrNetlink::new(0, groups))?;
         Ok(Self(socket))
     }
 
-    /// Waits until there may be something to read. Cancel-safe.
+    /// Waits until the socket is readable. May return spuriously. Cancel-safe.
     pub async fn readable(&self) {
         let wait = async {
             #[expect(unsafe_code, reason = "tokio has no safe way to wait for a descriptor")]
-            // SAFETY: the descriptor is borrowed, so it stays open and the same while it is registered.
+            // SAFETY: the descriptor is borrowed, so it cannot be closed or replaced while registered.
             let socket = unsafe { AsyncFd::register_with_interest(self.0.as_fd(), Interest::READABLE) }?;
             socket.readable().await.map(drop)
         };
@@ -59,7 +59,8 @@ impl Subscription {
         }
     }
 
-    /// Hands over all notifications that wait. False if the kernel had no room for some.
+    /// Passes all pending notifications to `each`. Returns `false` if the kernel dropped some because the
+    /// buffer was full.
     pub fn drain(&self, mut each: impl FnMut(Message<'_>)) -> bool {
         let (mut buffer, mut is_complete) = (vec![0; limits::NETLINK_DATAGRAM_BYTES_MAX], true);
         loop {
@@ -90,7 +91,7 @@ fn messages(mut rest: &[u8]) -> impl Iterator<Item = Message<'_>> {
 pub struct Attribute<'a> {
     pub kind: u16,
     pub value: &'a [u8],
-    /// With header and padding.
+    /// The raw attribute, including header and padding.
     pub whole: &'a [u8],
 }
 

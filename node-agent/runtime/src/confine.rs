@@ -1,13 +1,14 @@
 //! Cgroups of node daemons.
 //!
-//! Control groups for processes of the node that are no containers.
+//! Limits the memory of node processes that do not run in containers.
 
 use proto::cri::LinuxContainerResources as Resources;
 
 use crate::error::Result;
 use crate::sys::cgroup::Layout;
 
-/// Moves a process into the cgroup `group`, which is made if need be. Beyond `memory_bytes` the kernel kills it.
+/// Moves a process into the cgroup `group`, creating it if needed. The process is OOM-killed if it exceeds
+/// `memory_bytes`.
 pub fn limit_memory(group: &str, pid: u32, memory_bytes: u64) -> Result<()> {
     let cgroups = Layout::detect()?;
     cgroups.create(group)?;
@@ -16,7 +17,8 @@ pub fn limit_memory(group: &str, pid: u32, memory_bytes: u64) -> Result<()> {
     cgroups.join(group, pid)
 }
 
-/// Kills what is in a cgroup and removes it, which fails until all of that has ended. That it is not there is success.
+/// Kills all processes in a cgroup and removes it. Fails until they have all exited. Succeeds if the cgroup
+/// does not exist.
 pub fn remove(group: &str) -> Result<()> {
     let cgroups = Layout::detect()?;
     cgroups.kill(group);

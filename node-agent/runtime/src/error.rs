@@ -1,4 +1,4 @@
-//! What can go wrong in the runtime, and the one translation to gRPC status codes.
+//! Runtime errors and their mapping to gRPC status codes.
 
 use std::io;
 use std::path::PathBuf;
@@ -8,50 +8,50 @@ use tonic::{Code, Status};
 /// Result of a runtime operation.
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// Why a runtime operation failed. Each variant says what was being done, and to what.
+/// An error from a runtime operation.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// A file or directory could not be used.
+    /// A file system operation failed.
     #[error("{action} {}", path.display())]
     File {
-        /// What was being done, in the gerund.
+        /// The failed operation, such as "reading".
         action: &'static str,
-        /// To which file.
+        /// The path of the file.
         path: PathBuf,
-        /// What the kernel said.
+        /// The underlying OS error.
         #[source]
         source: io::Error,
     },
-    /// A kernel call that is not about one file.
+    /// A system call that does not involve a specific file failed.
     #[error("{action}")]
     System {
-        /// What was being done, in the gerund.
+        /// The failed operation, such as "compressing a layer".
         action: &'static str,
-        /// What the kernel said.
+        /// The underlying OS error.
         #[source]
         source: io::Error,
     },
-    /// A document did not parse.
+    /// A JSON document could not be parsed.
     #[error("reading {what}")]
     Parse {
-        /// Which document.
+        /// A description of the document.
         what: String,
-        /// Where it is wrong.
+        /// The parse error.
         #[source]
         source: serde_json::Error,
     },
-    /// The caller named something that is not there.
+    /// The requested object does not exist.
     #[error("{kind} {id:?} not found")]
     NotFound {
         /// "container", "sandbox" or "image".
         kind: &'static str,
-        /// The name that was given.
+        /// The requested name or ID.
         id: String,
     },
-    /// The request makes no sense.
+    /// The request is invalid.
     #[error("{0}")]
     Invalid(String),
-    /// The object is in a state in which this cannot be done.
+    /// The object's current state does not allow the operation.
     #[error("{0}")]
     State(String),
     /// An image could not be read or fetched.
@@ -60,56 +60,56 @@ pub enum Error {
     /// The registry has no such image.
     #[error("{0}")]
     ImageNotFound(String),
-    /// The registry refused us.
+    /// The registry denied access.
     #[error("{0}")]
     Unauthorized(String),
     /// The registry could not be reached.
     #[error("{0}")]
     RegistryUnavailable(String),
-    /// The shim answered with an error.
+    /// The shim returned an error.
     #[error("{0}")]
     Shim(String),
-    /// The shim did not answer.
+    /// The shim did not respond.
     #[error("shim of sandbox {sandbox}: {reason}")]
     ShimGone {
-        /// Whose shim.
+        /// The sandbox ID.
         sandbox: String,
-        /// What happened instead of an answer.
+        /// Why no response was received.
         reason: String,
     },
-    /// A command ran past its time.
+    /// A command timed out.
     #[error("{0}")]
     Timeout(String),
-    /// The pod network could not be changed.
+    /// The pod network could not be configured.
     #[error("pod network")]
     Network(#[from] network::pod::Error),
 }
 
 impl Error {
-    /// For `map_err` on file operations.
+    /// Returns a `map_err` adapter for file operations.
     pub fn file(action: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
         let path = path.into();
         move |source| Self::File { action, path, source }
     }
 
-    /// For `map_err` on kernel calls through rustix or nix.
+    /// Returns a `map_err` adapter for system calls through rustix or nix.
     pub fn system<E: Into<io::Error>>(action: &'static str) -> impl FnOnce(E) -> Self {
         move |source| Self::System { action, source: source.into() }
     }
 
-    /// For `map_err` on documents.
+    /// Returns a `map_err` adapter for JSON errors.
     pub fn parse(what: impl Into<String>) -> impl FnOnce(serde_json::Error) -> Self {
         let what = what.into();
         move |source| Self::Parse { what, source }
     }
 
-    /// The message with all its causes, for people and for CRI.
+    /// Formats the error and its causes, for logs and CRI responses.
     pub fn chain(&self) -> String {
         chain(self)
     }
 }
 
-/// An error with all its causes in one line.
+/// Formats an error and its causes on one line.
 pub fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();

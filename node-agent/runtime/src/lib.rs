@@ -1,14 +1,14 @@
 //! A CRI v1 container runtime on libcontainer with a shim process per pod.
 //!
-//! # The problem
+//! # Purpose
 //!
-//! The node agent speaks CRI to whatever runs containers. On a machine that has nothing else, this is it: no containerd,
-//! no runc, no pause image, no network plugins.
+//! The node agent runs containers through CRI. This crate is the built-in implementation, and needs no
+//! containerd, runc, pause image or CNI plugins.
 //!
-//! # The promise
+//! # Guarantees
 //!
-//! Neither the death of this runtime nor of the agent around it stops a container (N1): `kill -9` either, start it
-//! again on the same directories, and every container runs on with the same process, its log without a gap.
+//! Containers survive a crash of the runtime or of the agent that embeds it (N1). After `kill -9` and a
+//! restart with the same directories, every container keeps its process, and its log has no gap.
 //!
 //! ```text
 //! agent, crictl ──CRI, unix socket──▶ Server ──┬─▶ shim of pod A ──▶ containers of A
@@ -18,20 +18,21 @@
 //! kubectl exec ──HTTP upgrade──▶ streaming
 //! ```
 //!
-//! # The life of a pod
+//! # Pod lifecycle
 //!
-//! `RunPodSandbox`: records, cgroup, namespaces (pinned by bind mounts: no process holds them), network, shim.
-//! `CreateContainer`: the specification is decided (in `spec`, pure) and written down; the shim mounts the root file
-//! system and has libcontainer make the process. `StartContainer`: the shim lets it go. Its exit is seen by
-//! the shim, written to `state.json`, and told to the runtime, if there is one. `StopPodSandbox` takes everything out
-//! of the kernel and ends the shim; `RemovePodSandbox` forgets it.
+//! `RunPodSandbox` creates the state files, cgroup, namespaces (pinned by bind mounts instead of a process),
+//! network and shim. `CreateContainer` computes the OCI spec (in `spec`, pure) and saves it. The shim then
+//! mounts the root file system and creates the process with libcontainer. `StartContainer` makes the shim
+//! start it. When it exits, the shim writes `state.json` and notifies the runtime, if connected.
+//! `StopPodSandbox` releases all kernel resources and stops the shim, and `RemovePodSandbox` deletes the
+//! state.
 //!
-//! # Using it
+//! # Usage
 //!
 //! ```no_run
 //! # async fn example() -> kontiki_runtime::Result<()> {
 //! use kontiki_runtime::{Options, Server};
-//! // The program must call `shim::main` when it is started with these first arguments, before any thread runs.
+//! When started with these arguments, the binary must call `shim::main` before spawning any thread.
 //! let command = vec!["/usr/bin/kontiki".into(), "shim".into()];
 //! let options = Options::in_dir("/var/lib/kontiki".as_ref(), "node-1", command);
 //! let server = Server::start(options).await?;
@@ -41,12 +42,13 @@
 //! # }
 //! ```
 //!
-//! All processes of one node must see the same mount namespace: start an agent in another network namespace with
-//! `setns` or `nsenter --net`, not with `ip netns exec`, which makes a new mount namespace each time.
+//! All processes of a node must share a mount namespace. To start an agent in another network namespace, use
+//! `setns` or `nsenter --net`, not `ip netns exec`, which creates a new mount namespace each time.
 //!
-//! # Limits and what is deliberately not done
+//! # Limits and non-goals
 //!
-//! [`limits`] has every bound. Not done: checkpoints. Whoever asks for what cannot be enforced is refused.
+//! All limits are defined in [`limits`]. Checkpointing is not supported. Requests for settings that cannot be
+//! enforced are rejected.
 
 mod cdi;
 pub mod confine;

@@ -1,5 +1,5 @@
-//! Takes away what is left in the kernel when a node has been stopped for good: mounts below its directory, and its
-//! cgroups. Sandboxes must have been removed before; this is for what they shared, and for what a crash left.
+//! Removes the remaining mounts and cgroups of a permanently stopped node. Sandboxes must be removed first.
+//! This module handles their shared resources and anything left by a crash.
 
 use std::{
     io,
@@ -9,8 +9,9 @@ use std::{
 use crate::error::{Error, Result};
 use crate::sys::{cgroup::Layout, mounts};
 
-/// Unmounts everything inside `directories` and removes the cgroup `group` with all below it. That nothing is there is
-/// success. A mount at one of the directories is the operator's disk, and stays.
+/// Unmounts everything inside `directories`, and removes the cgroup `group` recursively. Succeeds if nothing
+/// exists. If one of the directories is itself a mount point, it stays mounted, because it is a disk that the
+/// operator mounted.
 pub fn leftovers(directories: &[PathBuf], group: &str) -> Result<()> {
     unmount_inside(directories)?;
     Layout::detect()?.remove(group)

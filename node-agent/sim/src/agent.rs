@@ -1,4 +1,4 @@
-//! Running the node agent on a machine in memory.
+//! Runs the node agent on an in-memory machine.
 
 use std::sync::Arc;
 
@@ -19,22 +19,24 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{Machine, SIMULATED, limits};
 
-/// The directory of a simulated agent. No file can be below it, so nothing of this machine is read or written even by mistake.
+/// The root directory of a simulated agent. No file can exist below it, which prevents accidental access to
+/// the host's filesystem.
 const ROOT_DIR: &str = "/dev/null/simulated";
 
-/// How a node follows what concerns the whole cluster. Its Node, its pods and what they refer to it always watches itself.
+/// How a node watches cluster-wide resources. A node always has its own watches for its Node, its pods and
+/// the objects they reference.
 #[derive(Clone)]
 pub enum Watches {
-    /// As a real node: it watches all Services, EndpointSlices, Namespaces, NetworkPolicies, Ingresses, ServiceCIDRs, CSIDrivers and
-    /// peers. It makes no rules of them.
+    /// Like a real node, watch all Services, EndpointSlices, Namespaces, NetworkPolicies, Ingresses,
+    /// ServiceCIDRs, CSIDrivers and peers. No network rules are programmed.
     Own,
-    /// It takes Services and CSIDrivers from informers that many nodes share, and does not watch the rest.
+    /// Read Services and CSIDrivers from informers shared between nodes, and skip the other watches.
     Shared(Informers),
 }
 
 impl Machine {
-    /// Runs an agent until `shutdown` or [`Self::power_off`]. `objects` should have the node's identity. Ending the agent, also by
-    /// dropping this future, stops no container.
+    /// Runs an agent until `shutdown` or [`Self::power_off`]. `objects` should authenticate as the node.
+    /// Containers keep running when the agent stops or this future is dropped.
     #[boxed]
     pub async fn run_agent(
         &self,
@@ -45,7 +47,7 @@ impl Machine {
         self.run_agent_with(objects, watches, shutdown, Box::new(|agent| agent)).await
     }
 
-    /// The same with an agent that `prepare` has changed.
+    /// Like [`Self::run_agent`], but lets `prepare` configure the agent first.
     #[boxed]
     pub async fn run_agent_with(
         &self,
@@ -95,7 +97,8 @@ impl Machine {
     }
 }
 
-/// The server sends whole objects, as to a real node. Only their metadata is kept.
+/// Starts the watches of a real node's network stack. The server sends full objects, but only metadata is
+/// cached.
 fn watch_as_the_network_does(informers: &Informers) {
     for resource in [
         resource_of::<EndpointSlice>(),
@@ -106,7 +109,7 @@ fn watch_as_the_network_does(informers: &Informers) {
     ] {
         informers.partial(&resource);
     }
-    // Real nodes leave simulated ones out, but in a real cluster of this size all would be peers.
+    // Real nodes exclude simulated peers. Include them here, as in a real cluster of this size.
     let peers = Selection { labels: client::peers::ADDRESSES_ONLY.into(), ..Selection::default() };
     informers.custom::<PartialObject>(&resource_of::<Node>(), peers);
 }

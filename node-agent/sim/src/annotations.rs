@@ -1,4 +1,4 @@
-//! The annotations by which a pod says what its simulated containers do. Durations are written as `500ms`, `10s` or `1m30s`.
+//! Pod annotations that control simulated containers. Durations are written as `500ms`, `10s` or `1m30s`.
 
 use std::time::Duration;
 
@@ -10,16 +10,19 @@ use node_agent::{
 
 use crate::limits;
 
-/// How long each regular container runs, or `forever`. Default: a second in the pods of Jobs, else forever.
+/// How long each regular container runs, or `forever`. Defaults to one second for Job pods and `forever`
+/// otherwise.
 pub const RUN_FOR: &str = "simulated.kontiki.io/run-for";
-/// With which code it exits then. Default: 0.
+/// The exit code after [`RUN_FOR`] has elapsed. Default: 0.
 pub const EXIT_CODE: &str = "simulated.kontiki.io/exit-code";
-/// How long after a container's start its readiness probe succeeds, or `never`. It may change while the pod runs. Default: at once.
+/// Delay from container start until the readiness probe succeeds, or `never`. May be changed while the pod
+/// runs. Default: 0.
 pub const READY_AFTER: &str = "simulated.kontiki.io/ready-after";
-/// How long a container takes to exit when it is told to stop, or `never`. It is killed when its grace ends. Default: no time.
+/// Delay from the stop signal until a container exits, or `never`. The container is killed when its grace
+/// period expires. Default: 0.
 pub const STOP_AFTER: &str = "simulated.kontiki.io/stop-after";
 
-/// What a container does. `None` is never.
+/// The simulated behavior of a container. A duration of `None` means never.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Behavior {
     pub run_for: Option<Duration>,
@@ -28,7 +31,7 @@ pub(crate) struct Behavior {
 }
 
 impl Behavior {
-    /// The error says which annotation cannot be read.
+    /// Parses the pod's annotations. The error names the invalid annotation.
     pub(crate) fn of(pod: &Pod, role: Role) -> Result<Self, ConfigError> {
         let is_of_job = client::refs::controller_of(&pod.metadata).is_some_and(|owner| owner.kind == "Job");
         let run_for = duration(pod, RUN_FOR, is_of_job.then_some(limits::JOB_RUN))?;

@@ -1,4 +1,4 @@
-//! Simulated nodes: the real node agent on a machine in memory, thousands in a process.
+//! Simulated nodes that run the real node agent on an in-memory machine. One process can host thousands.
 //!
 //! ```no_run
 //! # async fn example(objects: std::sync::Arc<dyn api::objects::Objects>) -> Result<(), kontiki_node_sim::Error> {
@@ -17,14 +17,16 @@
 //!              Machine: sandboxes, containers, addresses, checkpoints ---> observers
 //! ```
 //!
-//! A [`Machine`] owns no task, thread, file or socket, and outlives its agents: when one is dropped the containers run on, and
-//! the next one adopts them. No process runs in a container. What it does is up to the [`annotations`] of its pod.
+//! A [`Machine`] owns no task, thread, file or socket, and outlives its agents: containers keep running when
+//! an agent is dropped, and the next agent adopts them. Containers run no processes. The pod's
+//! [`annotations`] define their behavior.
 //!
-//! # What is deliberately not done
+//! # Non-goals
 //!
-//! No packet is sent, so there is no service proxy, DNS, ingress or network policy; see [`Watches`] for their load on the API.
-//! There are no logs, `exec`, metrics, static pods, evictions, or plugins for storage and devices. Every image can be pulled at
-//! once, and every claim can be mounted unless the machine has a [`Disk`].
+//! No packets are sent, so there is no service proxy, DNS, ingress or network policy; see [`Watches`] for
+//! their load on the API. Logs, `exec`, metrics, static pods, evictions, and storage and device plugins are
+//! not simulated. Image pulls succeed immediately, and every claim can be mounted unless the machine has a
+//! [`Disk`].
 
 mod agent;
 pub mod annotations;

@@ -1,14 +1,15 @@
-//! Every bound of this package, with unit, value and reason.
+//! Limits and defaults of the simulation.
 
 use std::time::Duration;
 
-/// How long the containers of a Job's pod run unless it says: long enough to be seen running.
+/// Default run time of a Job pod's containers. Long enough to be observed as running.
 pub const JOB_RUN: Duration = Duration::from_secs(1);
-/// How often the agent lists everything in the runtime. This runtime loses no events, so it finds only orphans.
+/// Interval between runtime relists. The simulated runtime loses no events, so a relist only finds orphans.
 pub const RELIST: Duration = Duration::from_secs(120);
-/// Images that a machine remembers; with more it forgets the first by name. As many as a Node shows.
+/// Maximum images per machine, matching the limit in Node status. When full, the first image by name is
+/// evicted.
 pub const IMAGES_MAX: usize = 50;
-/// What every image is said to take, in bytes.
+/// Reported size of every image, in bytes.
 pub const IMAGE_BYTES: u64 = 10 << 20;
-/// What a machine's disk is said to hold, in bytes.
+/// Reported disk capacity, in bytes.
 pub const DISK_BYTES: u64 = 1 << 40;

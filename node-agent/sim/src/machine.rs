@@ -1,4 +1,4 @@
-//! A machine in memory, and what can be done to it from outside.
+//! The in-memory machine and its control interface.
 
 use std::{collections::BTreeMap, net::IpAddr, path::PathBuf, sync::Arc};
 
@@ -10,26 +10,26 @@ use tokio::sync::Notify;
 
 use crate::state::{Event, PodRef, State};
 
-/// What a simulated node is like.
+/// Configuration of a simulated node.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// Name of the Node.
     pub name: String,
-    /// Its InternalIP. Nothing listens there.
+    /// The Node's InternalIP. Nothing listens on it.
     pub address: IpAddr,
     /// Labels besides the well-known ones and [`SIMULATED`](crate::SIMULATED).
     pub labels: BTreeMap<String, String>,
-    /// Taints with which it registers.
+    /// Taints set at registration.
     pub taints: Vec<Taint>,
-    /// Processors. Default: 32.
+    /// Number of CPUs. Default: 32.
     pub cpus: u64,
     /// Memory. Default: 128 GiB.
     pub memory_bytes: u64,
-    /// Pods it takes. Default: 110.
+    /// Maximum number of pods. Default: 110.
     pub pods_max: u32,
-    /// The wall clock. Default: the system's; with paused time take [`Clock::tokio`].
+    /// The wall clock. Defaults to the system clock. Use [`Clock::tokio`] with paused time.
     pub clock: Clock,
-    /// Where volumes have real files. Default: nowhere.
+    /// Backing storage for volumes. By default, volumes have no files.
     pub disk: Option<Disk>,
 }
 
@@ -43,7 +43,7 @@ pub struct Disk {
 }
 
 impl Options {
-    /// With the defaults.
+    /// Creates options with default values.
     pub fn new(name: impl Into<String>, address: IpAddr) -> Self {
         Self {
             name: name.into(),
@@ -61,7 +61,7 @@ impl Options {
 
 type Observer = Box<dyn Fn(&Event) + Send + Sync>;
 
-/// The machine of a simulated node. Cheap to clone; clones are the same machine.
+/// The machine of a simulated node. Cheap to clone; clones share state.
 #[derive(Clone)]
 pub struct Machine(pub(crate) Arc<Inner>);
 
@@ -69,13 +69,13 @@ pub(crate) struct Inner {
     pub options: Options,
     state: Mutex<State>,
     observers: Mutex<Vec<Observer>>,
-    /// Wakes all who wait when a container has exited, or will do so sooner than known.
+    /// Wakes all waiters when a container exits or its exit is rescheduled.
     pub changed: Notify,
     pub powered_off: Notify,
 }
 
 impl Machine {
-    /// A machine that is on, with nothing running.
+    /// Creates a powered-on machine with no pods.
     pub fn new(options: Options) -> Self {
         let (changed, powered_off) = (Notify::new(), Notify::new());
         Self(Arc::new(Inner {
@@ -87,22 +87,24 @@ impl Machine {
         }))
     }
 
-    /// Name of its Node.
+    /// Returns the Node's name.
     pub fn name(&self) -> &str {
         &self.0.options.name
     }
 
-    /// Address of its Node.
+    /// Returns the Node's address.
     pub fn address(&self) -> IpAddr {
         self.0.options.address
     }
 
-    /// Tells `observer` of everything that happens from now on, in order. It must not call this machine.
+    /// Calls `observer` for every subsequent event, in order. The observer must not call back into this
+    /// machine.
     pub fn observe(&self, observer: impl Fn(&Event) + Send + Sync + 'static) {
         self.0.observers.lock().push(Box::new(observer));
     }
 
-    /// Cuts the power: all containers end, and so does the agent. The next agent starts the machine again.
+    /// Simulates a power loss, terminating all containers and the agent. Running a new agent reboots the
+    /// machine.
     pub fn power_off(&self) {
         self.with(|state, now| {
             state.is_off = true;
@@ -113,17 +115,17 @@ impl Machine {
         self.0.powered_off.notify_waiters();
     }
 
-    /// Whether it has power, whatever has become of its agent.
+    /// Whether the machine is powered on, regardless of whether an agent is running.
     pub fn is_on(&self) -> bool {
         !self.0.state.lock().is_off
     }
 
-    /// Whether its Node was given addresses for pods. Without them it is not ready.
+    /// Whether the Node has been assigned a pod CIDR, which it needs to become ready.
     pub fn has_pod_cidr(&self) -> bool {
         !self.0.state.lock().pod_cidrs.is_empty()
     }
 
-    /// The pods in which a container runs, the oldest first.
+    /// Returns the pods that have a running container, oldest first.
     pub fn running(&self) -> Vec<PodRef> {
         self.with(|state, _| {
             let runs = |id: &u64| state.containers.values().any(|c| c.sandbox == *id && c.is_running());
@@ -140,7 +142,7 @@ impl Machine {
         self.0.options.disk.is_some()
     }
 
-    /// Works on the state as it is by now, then tells who has to know what has happened.
+    /// Advances the state to the current time, runs `work` on it, and notifies waiters and observers.
     pub(crate) fn with<R>(&self, work: impl FnOnce(&mut State, Timestamp) -> R) -> R {
         let mut state = self.0.state.lock();
         let (now, next_exit) = (self.0.options.clock.now(), state.next_exit());

@@ -1,4 +1,4 @@
-//! What a machine has: pods with their sandboxes and containers. Pure: time is passed in.
+//! A machine's pods, sandboxes and containers. Pure: the caller supplies the time.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,36 +15,37 @@ use crate::annotations::Behavior;
 /// The exit code of a process that got SIGKILL.
 pub(crate) const KILLED: i32 = 137;
 
-/// Something that happened on a machine.
+/// A sandbox or container lifecycle event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
     /// The machine's name.
     pub node: String,
-    /// When. A container that exits while no agent runs is reported at the next call to the machine.
+    /// When the event occurred. If a container exits while no agent is running, the event is delivered on the
+    /// next call to the machine.
     pub at: Timestamp,
-    /// To which pod.
+    /// The affected pod.
     pub pod: PodRef,
-    /// What.
+    /// The event type.
     pub kind: EventKind,
 }
 
-/// What happened.
+/// The type of an [`Event`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum EventKind {
-    /// The pod has its addresses.
+    /// The sandbox started and has its IP addresses.
     SandboxStarted,
-    /// Nothing runs in it any more, and its addresses are free.
+    /// The sandbox stopped and released its IP addresses.
     SandboxStopped,
-    /// A container runs.
+    /// A container started.
     ContainerStarted {
-        /// Its name in the pod.
+        /// The container name.
         name: String,
     },
-    /// It has ended.
+    /// A container exited.
     ContainerStopped {
-        /// Its name in the pod.
+        /// The container name.
         name: String,
-        /// How.
+        /// The container's exit code.
         exit_code: i32,
     },
 }
@@ -58,7 +59,7 @@ pub struct PodRef {
     pub namespace: String,
     /// `metadata.name`.
     pub name: String,
-    /// Those of its sandbox; none with the node's network.
+    /// The sandbox's IP addresses. Empty for host network pods.
     pub addresses: Vec<IpAddr>,
 }
 
@@ -68,36 +69,36 @@ pub(crate) struct State {
     pub boots: u64,
     pub pod_cidrs: Vec<IpNet>,
     pub images: BTreeSet<String>,
-    /// By ID, which grows.
+    /// Keyed by ID. IDs increase monotonically.
     pub sandboxes: BTreeMap<u64, Sandbox>,
     pub containers: BTreeMap<u64, Container>,
-    /// By the pod's UID.
+    /// Keyed by pod UID.
     pub files: BTreeMap<String, Files>,
-    /// UIDs of the pods with a change that the agent has not heard of.
+    /// UIDs of pods with changes not yet reported to the agent.
     pub changed: BTreeSet<String>,
-    /// What observers have not heard of. It is emptied after every call.
+    /// Events not yet delivered to observers. Drained after every call.
     pub events: Vec<(Timestamp, PodRef, EventKind)>,
     last_id: u64,
-    /// Addresses are given in turn, so that one that was freed rests for a while.
+    /// The last allocated host number. Round-robin allocation delays the reuse of addresses.
     last_host: u8,
-    /// When containers that run will exit, with their IDs.
+    /// Scheduled exit times and IDs of running containers.
     exits: BTreeSet<(Timestamp, u64)>,
 }
 
-/// What the agent would have on disk of a pod.
+/// The per-pod state that a real agent stores on disk.
 #[derive(Default)]
 pub(crate) struct Files {
-    /// Only of a pod that was resized: the others have what their specification says.
+    /// The checkpoint, stored only for resized pods. Other pods use the resources in their spec.
     pub record: Option<Box<Record>>,
     pub ready_after: Option<Duration>,
-    /// How the containers that are about to be created will behave, by name.
+    /// The behavior of containers that are about to be created, by name.
     pub behaviors: Vec<(String, Behavior)>,
 }
 
 pub(crate) struct Sandbox {
     pub pod: PodRef,
     pub is_ready: bool,
-    /// What never changes of its status, encoded: that takes a fraction of the memory.
+    /// The immutable part of the status, encoded to save memory.
     pub status: Box<[u8]>,
 }
 
@@ -106,10 +107,10 @@ pub(crate) struct Container {
     pub name: String,
     pub behavior: Behavior,
     pub started_at: Option<Timestamp>,
-    /// When it exits or has exited, and with which code.
+    /// The scheduled or actual exit time, and the exit code.
     pub exit: Option<(Timestamp, i32)>,
     pub has_exited: bool,
-    /// As that of a sandbox.
+    /// The immutable part of the status, encoded to save memory.
     pub status: Box<[u8]>,
 }
 
@@ -125,7 +126,8 @@ impl State {
         self.last_id
     }
 
-    /// One free address of each pod CIDR. Only the first 256 of a range are used: more than a node has pods.
+    /// Picks one free address from each pod CIDR. Only the first 256 addresses are used, which is more than
+    /// the maximum number of pods per node.
     pub(crate) fn free_addresses(&mut self) -> Option<Vec<IpAddr>> {
         for _ in 0..=u8::MAX {
             self.last_host = self.last_host.wrapping_add(1);
@@ -146,7 +148,7 @@ impl State {
         self.report(id, now, EventKind::SandboxStarted);
     }
 
-    /// Kills what runs in it.
+    /// Stops a sandbox and kills its containers.
     pub(crate) fn stop_sandbox(&mut self, id: u64, now: Timestamp) {
         let inside: Vec<u64> =
             self.containers.iter().filter(|(_, c)| c.sandbox == id).map(|(id, _)| *id).collect();
@@ -165,7 +167,7 @@ impl State {
         self.sandboxes.remove(&id);
     }
 
-    /// False unless it is there and has never run.
+    /// Starts a container. Returns false if it does not exist or has already run.
     pub(crate) fn start_container(&mut self, id: u64, now: Timestamp) -> bool {
         let Some(container) =
             self.containers.get_mut(&id).filter(|c| c.started_at.is_none() && !c.has_exited)
@@ -181,7 +183,7 @@ impl State {
         true
     }
 
-    /// Makes a container exit at a time, unless it does so earlier.
+    /// Schedules a container to exit at `at`, unless an earlier exit is scheduled.
     pub(crate) fn exit_by(&mut self, id: u64, at: Timestamp, code: i32) {
         let is_later = |c: &&mut Container| !c.has_exited && c.exit.is_none_or(|(planned, _)| at < planned);
         let Some(container) = self.containers.get_mut(&id).filter(is_later) else { return };
@@ -195,7 +197,7 @@ impl State {
         self.exits.first().map(|(at, _)| *at)
     }
 
-    /// Ends the containers whose time has come.
+    /// Processes the container exits that are due.
     pub(crate) fn advance(&mut self, now: Timestamp) {
         while let Some((at, id)) = self.exits.first().copied().filter(|(at, _)| *at <= now) {
             self.exits.pop_first();
@@ -210,7 +212,7 @@ impl State {
 
     fn report(&mut self, sandbox: u64, at: Timestamp, kind: EventKind) {
         let Some(Sandbox { pod, .. }) = self.sandboxes.get(&sandbox) else { return };
-        // The agent has asked for all else, and looks when its call returns.
+        // The agent initiates all other changes and reads the state when its call returns.
         if matches!(kind, EventKind::ContainerStopped { .. }) {
             self.changed.insert(pod.uid.clone());
         }
@@ -218,7 +220,7 @@ impl State {
     }
 }
 
-/// The `n`th address of a range, unless that is the network's, its gateway's or its broadcast address.
+/// Returns the `n`th address of a CIDR, unless it is the network, gateway or broadcast address.
 fn host(range: &IpNet, n: u8) -> Option<IpAddr> {
     let address: IpAddr = match range.network() {
         IpAddr::V4(first) => Ipv4Addr::from_bits(first.to_bits() | u32::from(n)).into(),

@@ -1,11 +1,13 @@
-//! Makes a snapshot show a single point in time.
+//! Point-in-time consistency of snapshots.
 //!
-//! With reflinks, the pods are frozen while the volume is cloned, and restic reads the clone. Otherwise a warm-up pass uploads the data
-//! while they run, and they are frozen for a second pass that reads the files that have changed.
+//! With reflink support, pods are frozen while the volume is cloned, and restic reads the clone. Otherwise, a
+//! warm-up pass uploads the data while the pods run. The pods are then frozen for a second pass that reads
+//! the changed files.
 //!
-//! restic skips files whose timestamps match the parent snapshot. But a write changes no timestamp if it falls into the same clock tick
-//! as the previous one, or goes to a memory-mapped page that is already dirty. So a snapshot carries a time at which all pages were
-//! written back, and the next pass reads every file that was modified since shortly before that time.
+//! restic skips files whose timestamps match the parent snapshot. However, a write leaves timestamps
+//! unchanged if it occurs in the same clock tick as the previous write, or targets an already dirty
+//! memory-mapped page. Each snapshot therefore records a time at which all pages had been written back, and
+//! the next pass reads every file modified since shortly before that time.
 
 use std::{io, path::Path, time::Duration};
 
@@ -22,13 +24,15 @@ use crate::{
     sys::{snapshot, tree},
 };
 
-/// Covers timestamps with a resolution of one second, and the second by which a last pass is dated after its warm-up.
+/// Safety margin for comparisons with a snapshot's time. It allows for the one-second resolution of
+/// timestamps, and for the last pass's snapshot time being set to one second after that of its warm-up pass.
 pub(super) const SLACK: Duration = Duration::from_secs(3);
 
 /// Returns the ID of the new snapshot, which old versions of restic abbreviate.
 pub(super) async fn back_up(session: &Session<'_>, mode: Mode) -> Result<String, Error> {
     let Transfer { path, writers, .. } = session.transfer;
-    // This dates a final pass, which needs no sync because no process has the files mapped.
+    // This snapshot time is used only with `Mode::Final`. That mode does not need to flush dirty pages first,
+    // because no process has the files mapped.
     let mut time = Timestamp::now();
     let mut parent = session.latest().await?.filter(|parent| parent.time <= Timestamp::now() + SLACK);
     if mode == Mode::Consistent
@@ -44,7 +48,7 @@ pub(super) async fn back_up(session: &Session<'_>, mode: Mode) -> Result<String,
     }
     if mode != Mode::Final {
         let mut warm = warm_up(session, mode, parent.as_ref()).await?;
-        // The longer a pass takes, the more it leaves for the next.
+        // A long pass accumulates more changes, so warm up again to shorten the freeze.
         if warm.time + limits::FREEZE_TIMEOUT < Timestamp::now() {
             warm = warm_up(session, mode, Some(&warm)).await?;
         }
@@ -68,7 +72,8 @@ async fn warm_up(session: &Session<'_>, mode: Mode, parent: Option<&Snapshot>) -
     let (path, time) = (&session.transfer.path, Timestamp::now());
     on_files("sync the volume", path, snapshot::sync).await?;
     invalidate(path, parent).await?;
-    // A baseline must follow `invalidate`, or the delta would include every file that was modified since `parent`.
+    // The baseline must be taken after `invalidate`. Otherwise, the delta would include every file modified
+    // since `parent`.
     let id = if mode == Mode::Live {
         Box::pin(session.back_up_with_baseline(parent, time)).await?
     } else {
@@ -77,7 +82,7 @@ async fn warm_up(session: &Session<'_>, mode: Mode, parent: Option<&Snapshot>) -
     Ok(Snapshot { id, time, tags: Vec::new() })
 }
 
-/// Makes restic read the files that may have changed without a trace since `parent`.
+/// Forces restic to reread files that may have changed since `parent` without a timestamp update.
 async fn invalidate(path: &Path, parent: Option<&Snapshot>) -> Result<(), Error> {
     let Some(since) = parent.map(|parent| parent.time - SLACK) else { return Ok(()) };
     on_files("mark recently modified files", path, move |path| snapshot::touch_modified(path, since)).await
@@ -93,7 +98,8 @@ pub(super) async fn check_unchanged(transfer: &Transfer, since: Timestamp) -> Re
     Ok(())
 }
 
-/// Cloning writes all pages back, so any later write changes its file's modification time.
+/// Backs up a reflink clone of the volume. Cloning writes back all dirty pages, so any later write updates
+/// the file's mtime.
 async fn from_clone(session: &Session<'_>, parent: Option<&Snapshot>) -> Result<String, Error> {
     let Transfer { path, writers, epoch, .. } = session.transfer;
     let clone = snapshot::clone_path(path);
@@ -107,7 +113,8 @@ async fn from_clone(session: &Session<'_>, parent: Option<&Snapshot>) -> Result<
         check_unchanged(session.transfer, time).await?;
         // The next write must fall into a later tick of the kernel's clock.
         tokio::time::sleep(Duration::from_millis(20)).await;
-        // In a clone, restic can only compare sizes and modification times. A rename or `cp -p` may preserve both.
+        // In a clone, restic detects changes only by size and modification time, and a rename or `cp -p` may
+        // preserve both. If any file has a recent ctime but an old mtime, back up without a parent snapshot.
         let scan = move |path: &Path| -> io::Result<bool> {
             snapshot::any(path, |modified, changed| changed >= since && modified < since)
         };

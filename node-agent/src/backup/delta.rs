@@ -1,8 +1,10 @@
-//! Transfers the last changes of a move as small blocks. restic's chunks have about 1 MiB, so scattered writes change nearly all of them.
+//! Transfers the final changes of a volume move as small blocks. restic's chunks are about 1 MiB, so
+//! scattered writes would change nearly all of them.
 //!
-//! The source hashes its blocks before the first pass ([`Baseline`]), and later sends those that differ. The first pass may have read
-//! a write that was undone afterwards, so the target verifies every block that it keeps in a changed file, and the metadata of all files.
-//! It only creates directories and regular files. Any other change fails the verification, and the move continues with a full pass.
+//! The source hashes its blocks before the first pass ([`Baseline`]) and later sends the blocks that changed.
+//! The first pass may have captured a write that was later reverted, so the target verifies every block it
+//! keeps in a changed file, and the metadata of all files. The target creates only directories and regular
+//! files. Any other change fails verification, and the move falls back to a full pass.
 //!
 //! A delta is a [`Header`] as one line of JSON, followed by a record for each block of each changed file:
 //!
@@ -36,12 +38,13 @@ use crate::{
     sys::{snapshot, tree},
 };
 
-/// The page size of PostgreSQL.
+/// Delta block size, which matches PostgreSQL's page size.
 const BLOCK_BYTES: usize = 8192;
 const HASH_BYTES: usize = 16;
-/// Changed files up to this size are sent completely, because lock files and free space maps often return to an earlier content.
+/// Changed files up to this size are sent in full, because lock files and free space maps often revert to
+/// earlier contents.
 const SMALL_FILE_BYTES: u64 = 1 << 20;
-/// The kernel's limit for an extended attribute, and for the list of their names.
+/// The kernel's size limit for an extended attribute value and for the list of attribute names.
 const XATTR_BYTES_MAX: usize = 65536;
 /// The approximate size of an [`Entry`] without its path and details.
 const ENTRY_BYTES: usize = 200;
@@ -51,14 +54,15 @@ const INSIDE: ResolveFlags =
 /// The state of a volume before the first pass.
 pub(super) struct Baseline {
     key: [u8; 16],
-    /// Shortly before the volume was read, in seconds since 1970.
+    /// A Unix timestamp, in seconds, from shortly before the volume was read.
     settled: i64,
     hashes: File,
     files: BTreeMap<String, BaselineFile>,
 }
 
 struct BaselineFile {
-    /// `None` if an equal version would not prove that the target has the same content.
+    /// The file's version, or `None` if an unchanged version would not prove that the target has the same
+    /// content.
     version: Option<FileVersion>,
     first_hash: u64,
     hash_count: u64,
@@ -66,7 +70,7 @@ struct BaselineFile {
 
 /// The inode number, the modification time and the change time.
 type FileVersion = (u64, i64, i64, i64);
-/// By path, such as `./a/b`. A directory sorts before its contents.
+/// Volume entries keyed by path, such as `./a/b`. A directory sorts before its contents.
 type Entries = BTreeMap<String, Entry>;
 
 #[derive(Serialize, Deserialize)]
@@ -82,7 +86,7 @@ struct Entry {
     owner: (u32, u32),
     modified: (i64, i32),
     size: u64,
-    /// The device number, link target, first hard link and extended attributes. They are only compared.
+    /// The device number, link target, first hard link and extended attributes. Used only for comparison.
     details: String,
 }
 
@@ -109,15 +113,16 @@ impl Baseline {
                 output.write_all(&hasher.hash(block))?;
                 count += 1;
             }
-            // After a recent write, the next one may change no timestamp.
+            // If the file was written recently, another write might not change its timestamps.
             let version = (metadata.mtime() < settled).then_some(version_of(&metadata));
             files.insert(name, BaselineFile { version, first_hash, hash_count: count - first_hash });
         }
         Ok(Self { key, settled, hashes: output.into_inner()?, files })
     }
 
-    /// Marks files as changed if a directory above them may have been renamed during the first pass, which then read other files in their
-    /// place. A rename updates the change time of the directory and its parent, but not of its contents.
+    /// Marks files as changed if an ancestor directory may have been renamed during the first pass, which
+    /// would then have read different files at those paths. A rename updates the ctime of the directory and
+    /// its parent, but not of its contents.
     pub(super) fn invalidate_renamed(mut self, path: &Path) -> io::Result<Self> {
         let (root, settled) = (File::open(path)?, self.settled);
         let is_settled = |name: &str| {
@@ -131,7 +136,8 @@ impl Baseline {
             let states: Vec<bool> =
                 ancestors.map(|dir| *cache.entry(dir).or_insert_with(|| is_settled(dir))).collect();
             if states.windows(2).any(|pair| !pair[0] && !pair[1]) && file.version.take().is_some() {
-                // A full pass compares inodes, and need not read these files during the downtime.
+                // If too much data is affected, fail so that the move falls back to a full pass. A full pass
+                // compares inodes, so it does not have to read these files while the pod is down.
                 bytes += file.hash_count * BLOCK_BYTES as u64;
                 ensure(bytes <= limits::DELTA_BYTES_MAX as u64, name, "too much data may have been renamed")?;
             }
@@ -140,7 +146,8 @@ impl Baseline {
         Ok(self)
     }
 
-    /// Writes the changes of a volume that is no longer in use to an empty file, and rewinds it.
+    /// Writes the changes since the baseline to the empty file `delta`, then rewinds the file. The volume
+    /// must no longer be in use.
     pub(super) fn diff(&self, path: &Path, delta: File) -> io::Result<File> {
         let (root, hasher) = (File::open(path)?, Hasher::new(&self.key));
         let mut header = Header { key: self.key, entries: scan(&root)?, changed: BTreeSet::new() };
@@ -175,10 +182,11 @@ impl Baseline {
     }
 }
 
-/// Applies an untrusted delta to a staged copy, durably. After an error, the content of that copy is arbitrary.
+/// Durably applies an untrusted delta to a staged copy. On error, the copy's contents are unspecified.
 pub(super) fn apply(path: &Path, delta: File) -> io::Result<()> {
     let (root, mut input, mut line) = (File::open(path)?, BufReader::new(delta), Vec::new());
-    // This thread outlives a canceled task, so a restore of the same directory waits for the lock.
+    // Lock the directory. This thread keeps running if its task is canceled, and a later restore of the same
+    // directory must wait until it finishes.
     root.lock()?;
     input.rewind()?;
     input.by_ref().take(limits::DELTA_METADATA_BYTES_MAX as u64).read_until(b'\n', &mut line)?;
@@ -218,7 +226,8 @@ pub(super) fn apply(path: &Path, delta: File) -> io::Result<()> {
     Ok(syncfs(&root)?)
 }
 
-/// Returns whether all blocks that were not sent have the expected hash.
+/// Applies the delta's block records to a file. Returns whether all blocks omitted from the delta have the
+/// expected hash.
 fn patch(file: &File, size: u64, hasher: &Hasher, input: &mut BufReader<File>) -> io::Result<bool> {
     let (mut old, mut new, mut is_changed) = ([0_u8; BLOCK_BYTES], [0_u8; BLOCK_BYTES], [0_u8]);
     file.set_len(size)?;
@@ -232,7 +241,7 @@ fn patch(file: &File, size: u64, hasher: &Hasher, input: &mut BufReader<File>) -
             }
         } else {
             input.read_exact(&mut new[..length])?;
-            // Skipping equal blocks preserves holes.
+            // Skipping unchanged blocks preserves holes in sparse files.
             if new[..length] != old[..length] {
                 file.write_all_at(&new[..length], offset)?;
             }
@@ -258,8 +267,9 @@ impl Entry {
     }
 }
 
-/// GMAC as a universal hash, which is ten times as fast as SHA-256 without SHA instructions. A pod cannot construct a collision, because
-/// it sees neither the random key nor a hash. For the same reason, the nonce can be constant.
+/// GMAC as a universal hash, which is ten times as fast as SHA-256 without SHA instructions. A pod cannot
+/// construct a collision, because it sees neither the random key nor a hash. For the same reason, the nonce
+/// can be constant.
 struct Hasher(LessSafeKey);
 
 impl Hasher {
@@ -346,7 +356,8 @@ fn open(root: &File, name: &str, is_writable: bool) -> io::Result<File> {
     File::options().read(true).write(is_writable).open(path_of(&handle))
 }
 
-/// Creates or removes an entry of the volume. `action` must not follow a link in the last component of its path.
+/// Creates or removes an entry of the volume. `action` must not follow a link in the last component of its
+/// path.
 fn in_parent(root: &File, name: &str, action: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
     let parts = name.rsplit_once('/').filter(|(_, child)| !matches!(*child, "" | "." | ".."));
     let (parent, child) = parts.ok_or(io::ErrorKind::InvalidFilename)?;

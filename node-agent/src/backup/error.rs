@@ -1,4 +1,4 @@
-//! The errors of volume tasks. Their messages become events of the claim.
+//! Volume task errors. Their messages are recorded as events on the claim.
 
 use std::{io, time::Duration};
 

@@ -1,6 +1,7 @@
-//! The node's part of backups, restores and moves of local volumes: it runs the [`VolumeTask`]s that name this node.
+//! Node-side backup, restore and move of local volumes. Runs the [`VolumeTask`]s assigned to this node.
 //!
-//! [`Directory`] decides which copy of a volume is live, and an [`Engine`] transfers the data. Every task can be interrupted and run again.
+//! [`Directory`] decides which copy of a volume is live, and an [`Engine`] transfers the data. Every task can
+//! be interrupted and run again.
 
 mod consistency;
 mod delta;
@@ -44,25 +45,29 @@ use crate::{
     volume::local::{self, Directory},
 };
 
-/// Copies data between a directory and a repository. Simulations replace [`Restic`] with their own.
+/// Copies data between a directory and a repository. Simulations replace [`Restic`] with a fake
+/// implementation.
 #[async_trait]
 pub trait Engine: Send + Sync + 'static {
-    /// Creates a snapshot of the directory and returns its ID. The future is dropped to cancel it.
+    /// Creates a snapshot of the directory and returns its ID. Dropping the future cancels the backup.
     async fn back_up(&self, transfer: &Transfer, mode: Mode) -> Result<String, Error>;
-    /// Makes the directory equal to a snapshot, durably. It may contain the result of an earlier or interrupted call.
+    /// Durably restores the directory to match a snapshot. The directory may contain data from an earlier or
+    /// interrupted call.
     async fn restore(&self, transfer: &Transfer, snapshot: &str) -> Result<(), Error>;
-    /// Uploads the changes of an unused directory since its [`Mode::Live`] snapshot `base`, and returns the ID of that delta.
+    /// Uploads the changes made since the [`Mode::Live`] snapshot `base`, and returns the delta's ID. The
+    /// directory must not be in use.
     async fn send_delta(&self, transfer: &Transfer, base: &str) -> Result<String, Error>;
-    /// Applies a delta to the restored copy of its base, durably. Fails unless the result equals the source.
+    /// Durably applies a delta to the restored copy of its base snapshot. Fails unless the result matches the
+    /// source.
     async fn apply_delta(&self, transfer: &Transfer, snapshot: &str) -> Result<(), Error>;
 }
 
-/// The subject of a call to an [`Engine`].
+/// The parameters of an [`Engine`] call.
 #[derive(Default)]
 pub struct Transfer {
     /// The name of the repository.
     pub repository: String,
-    /// The directory, which exists.
+    /// The local directory to back up or restore into. It already exists.
     pub path: PathBuf,
     epoch: u64,
     writers: Writers,
@@ -95,7 +100,7 @@ pub(crate) async fn run(
         moves: Semaphore::new(limits::VOLUME_TRANSFERS_MAX),
     };
     let (mut changes, mut running) = (tasks.changes(), FuturesUnordered::new());
-    // By UID. Removing an entry cancels its task.
+    // Keyed by task UID. Removing an entry cancels its task.
     let mut started = BTreeMap::new();
     loop {
         tokio::select! {
@@ -123,10 +128,10 @@ struct Runner {
     engine: Arc<dyn Engine>,
     directory: Directory,
     pods: Informer<Pod>,
-    /// By pod UID, so that the backups of a pod's volumes do not interleave their hooks or thaw each other.
+    /// Per-pod locks, so that backups of a pod's volumes do not interleave hooks or thaw the pod prematurely.
     locks: KeyedMutex<String>,
     backups: Semaphore,
-    /// Separate from `backups`, so that moves and restores do not wait for the schedule.
+    /// Separate from `backups`, so that moves and restores do not queue behind scheduled backups.
     moves: Semaphore,
 }
 
@@ -163,7 +168,8 @@ impl Runner {
         cancel.run_until_cancelled(Box::pin(report)).await;
     }
 
-    /// Marks a task as running, unless it is obsolete: a stale cache must not repeat the first pass of a move after the second.
+    /// Marks a task as running unless it is obsolete. This prevents a stale cache from rerunning a move's
+    /// first pass after its second pass.
     async fn accept(&self, task: &VolumeTask) -> bool {
         loop {
             if let Ok(found) = self.shared.client.find::<VolumeTask>("", refs::name(task)).await {
@@ -180,7 +186,8 @@ impl Runner {
         }
     }
 
-    /// Omits the phase, because a report may arrive after the result.
+    /// Periodically reports the task's progress. The phase is omitted, because a progress update may arrive
+    /// after the final result.
     async fn report_progress(&self, task: &VolumeTask, status: &Mutex<Status>) -> Infallible {
         let mut reported = Status::default();
         loop {
@@ -251,7 +258,7 @@ impl Runner {
                 transfer.writers = Box::pin(self.writers(&task.volume)).await?;
                 permit
             }
-            // The application is down, so this pass does not queue.
+            // The application is down during the final pass, so skip the transfer queue.
             Mode::Final => {
                 self.when_unused(task, |directory, name, _| directory.check_unused(name)).await?;
                 None
@@ -261,7 +268,7 @@ impl Runner {
         self.engine.back_up(transfer, mode).await
     }
 
-    /// The pods of this node that use a volume.
+    /// Returns the pods on this node that use a volume.
     async fn writers(&self, volume: &str) -> Result<Writers, Error> {
         self.pods.wait_synced().await;
         let volume: PersistentVolume = self.shared.client.get("", volume).await?;
@@ -273,7 +280,7 @@ impl Runner {
             !spec::is_terminal(pod) && claims.any(|name| claim.name.as_ref() == Some(&name))
         });
         let mut writers = Vec::new();
-        // Sorted by name, so two backups cannot deadlock.
+        // Pods are locked in name order, so two backups cannot deadlock.
         for pod in pods {
             let lock = self.locks.lock(spec::uid(&pod).to_owned()).await;
             writers.push(Writer::new(Arc::clone(&self.shared), pod, lock)?);
@@ -281,7 +288,7 @@ impl Runner {
         Ok(Writers(writers))
     }
 
-    /// Repeats `work` while a pod still uses the volume.
+    /// Retries `work` while a pod still uses the volume.
     async fn when_unused(
         &self,
         task: &Spec,

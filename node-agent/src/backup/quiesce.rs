@@ -1,4 +1,4 @@
-//! Stops the pods of a volume from writing: their backup hooks, and the freeze between them.
+//! Quiesces the pods that use a volume by running their backup hooks and freezing them.
 
 use std::{
     path::Path,
@@ -24,13 +24,13 @@ use crate::{
     sys::{cgroup, freezer::Freeze},
 };
 
-/// Annotation of a pod with the longest time for which a backup may freeze it. With `0s`, it is not frozen.
+/// Pod annotation: the maximum time a backup may freeze the pod. `0s` disables freezing.
 pub(super) const FREEZE_TIMEOUT: &str = "volumes.kontiki.io/freeze-timeout";
-/// Annotation of a pod with a command that runs before the freeze, as a JSON array.
+/// Pod annotation: a command to run before the freeze, as a JSON array.
 const PRE_HOOK: &str = "volumes.kontiki.io/pre-backup";
-/// The same for a command that runs afterwards.
+/// Pod annotation: a command to run after the freeze, as a JSON array.
 const POST_HOOK: &str = "volumes.kontiki.io/post-backup";
-/// Annotation of a pod with the container for both commands. The default is the first.
+/// Pod annotation: the container in which both hooks run. Defaults to the first container.
 const HOOK_CONTAINER: &str = "volumes.kontiki.io/hook-container";
 
 /// The pods that use a volume.
@@ -54,7 +54,8 @@ impl Writers {
         self.0.iter().any(|writer| writer.freeze_timeout.is_zero())
     }
 
-    /// Runs `work` between the hooks, with the pods frozen. Dropping the future thaws them, but leaves the post-backup hooks to the caller.
+    /// Runs `work` with the pods frozen, between the pre- and post-backup hooks. Dropping the future thaws
+    /// the pods, but the caller must then run the post-backup hooks.
     pub(super) async fn quiesce<T>(&self, work: BoxFuture<'_, Result<T, Error>>) -> Result<T, Error> {
         for writer in &self.0 {
             writer.needs_post_hook.store(true, Ordering::Relaxed);
@@ -119,7 +120,7 @@ impl Writer {
         Ok(Self { shared, pod, freeze_timeout, container, pre_hook, post_hook, needs_post_hook, _lock: lock })
     }
 
-    /// Does nothing if the container is not running.
+    /// Runs a backup hook. Does nothing if the container is not running.
     async fn run_hook(&self, key: &'static str, command: &[String]) -> Result<(), Error> {
         if command.is_empty() {
             return Ok(());

@@ -63,7 +63,8 @@ pub struct Access {
 pub struct Version(pub u32, pub u32);
 
 impl Version {
-    /// The first version that restores incrementally. With an older one, the last pass of a move downloads the whole volume.
+    /// The first restic version that restores incrementally. With an older version, the last pass of a volume
+    /// move downloads the whole volume.
     pub const INCREMENTAL: Self = Self(0, 17);
     const SPARSE: Self = Self(0, 15);
     const MIN: Self = Self(0, 14);
@@ -77,24 +78,25 @@ impl Version {
     }
 }
 
-/// The [`Engine`] of real nodes.
+/// The restic-based [`Engine`] used on real nodes.
 pub struct Restic {
     binary: PathBuf,
     dir: PathBuf,
     servers: Arc<dyn Servers>,
-    /// The snapshot that each recently restored directory equals.
+    /// The ID of the snapshot last restored into each recently used directory.
     restored: Mutex<BTreeMap<PathBuf, String>>,
-    /// The snapshot ID, which may be abbreviated, and the baseline of each directory that is being moved.
+    /// Maps each directory being moved to its snapshot ID (possibly abbreviated) and baseline.
     baselines: Mutex<BTreeMap<PathBuf, (String, Baseline)>>,
 }
 
 impl Restic {
-    /// Runs `binary`, which may be a name in `PATH`, and keeps its cache below `dir`.
+    /// Creates an engine that runs `binary` (a path, or a name in `PATH`) and keeps its cache under `dir`.
     pub fn new(binary: PathBuf, dir: PathBuf, servers: Arc<dyn Servers>) -> Self {
         Self { binary, dir, servers, restored: Mutex::default(), baselines: Mutex::default() }
     }
 
-    /// Runs blocking file operations with an empty file that has no name. Not every file system supports `O_TMPFILE`.
+    /// Runs blocking file operations with an empty, unlinked temporary file. Does not rely on `O_TMPFILE`,
+    /// which some file systems lack.
     async fn with_temporary_file<T: Send + 'static>(
         &self,
         action: &'static str,
@@ -149,7 +151,7 @@ impl Engine for Restic {
         let diff = move |path: &Path, file: File| baseline.diff(path, file);
         let file = self.with_temporary_file("find the changed blocks", &transfer.path, diff).await?;
         let mut command = session.command("backup", &transfer.path)?;
-        // With this time, a delta is never the latest snapshot.
+        // Backdate the delta so that it is never the latest snapshot.
         command.args(["--stdin", "--force", "--host=kontiki", "--tag=delta", "--time=2000-01-01 00:00:00"]);
         command.stdin(file);
         let id = session.upload(command, 0).await?;
@@ -161,7 +163,8 @@ impl Engine for Restic {
         if !is_snapshot_id(id) {
             return Err(Error::InvalidSnapshot(id.to_owned()));
         }
-        // Without this entry, a full pass after a failure compares the contents of all files.
+        // Remove the record of the restored snapshot. If applying the delta fails, the fallback full pass
+        // then compares the contents of all files.
         self.restored.lock().remove(&transfer.path).ok_or(Error::NoBaseline)?;
         let (session, path) = (self.open(transfer).await?, &transfer.path);
         let (output, file) = self
@@ -184,7 +187,8 @@ impl Engine for Restic {
         if session.version >= Version::INCREMENTAL
             && fs::read_dir(path).is_ok_and(|mut all| all.next().is_some())
         {
-            // restic does not separate files that are no longer hard links, and fails if a directory has become a symbolic link.
+            // restic does not break hard links that no longer exist in the snapshot, and fails if a directory
+            // has become a symlink.
             on_files("remove hard links", path, snapshot::remove_hard_links).await?;
             let trusts_times = match previous {
                 Some(previous) => session.mark_changes(&previous, id).await.is_ok(),
@@ -251,7 +255,7 @@ struct Message {
     modifier: String,
 }
 
-/// The commands of one transfer.
+/// Runs the restic commands for one transfer.
 pub(super) struct Session<'a> {
     restic: &'a Restic,
     pub(super) transfer: &'a Transfer,
@@ -327,7 +331,8 @@ impl Session<'_> {
         summary.snapshot_id.ok_or(Error::Command { command: "restic backup", output })
     }
 
-    /// Copies the volume to a sibling directory with reflinks, which older kernels allow only within one mount.
+    /// Copies the volume to a sibling directory with reflinks, which older kernels allow only within one
+    /// mount.
     pub(super) async fn clone_volume(&self, clone: &Path) -> Result<(), Error> {
         let mut command = self.confined(Path::new("cp"), clone.parent().unwrap_or(clone), true)?;
         command.args(["--archive", "--preserve=xattr", "--reflink=always", "--no-target-directory"]);
@@ -344,7 +349,8 @@ impl Session<'_> {
         serde_json::from_str(&output).map_err(|_| Error::Command { command: "restic snapshots", output })
     }
 
-    /// Changes the modification time of each file whose content differs between two snapshots, so that a restore can skip the others.
+    /// Changes the modification time of each file whose content differs between two snapshots, so that a
+    /// restore can skip the others.
     async fn mark_changes(&self, from: &str, to: &str) -> Result<(), Error> {
         let mut command = self.command("diff", &self.transfer.path)?;
         command.args([from, to, "--no-lock"]);
@@ -361,7 +367,7 @@ impl Session<'_> {
         on_files("mark changed files", &self.transfer.path, mark).await
     }
 
-    /// Unless `trusts_times`, existing files are compared by content.
+    /// Restores a snapshot. Existing files are compared by content unless `trusts_times` is set.
     async fn restore(&self, id: &str, trusts_times: bool) -> Result<(), Error> {
         let mut command = self.command("restore", &self.transfer.path)?;
         command.args([id, "--no-lock", "--target=."]);
@@ -396,8 +402,8 @@ impl Session<'_> {
         Ok(command)
     }
 
-    /// Runs a command, reports its progress, and returns its result line or the modified paths, each with a final NUL.
-    /// `tolerated` is an exit code that also means success.
+    /// Runs a command and reports its progress. Returns its result line, or the modified paths, each
+    /// NUL-terminated. `tolerated` is an additional exit code to treat as success.
     async fn run(&self, name: &'static str, mut command: Command, tolerated: i32) -> Result<String, Error> {
         let child = command.spawn();
         let mut child =
@@ -432,12 +438,12 @@ impl Session<'_> {
                 }
                 self.transfer.report(done, message.total_bytes.max(done));
             } else if !line.is_empty() && !line.starts_with("restoring <") {
-                // Newer versions retry for 15 minutes, and only with the same server.
+                // Newer restic versions retry for 15 minutes and never switch servers.
                 let is_stuck = self.version >= Version::INCREMENTAL
                     && line.contains(", retrying after ")
                     && failing_since.get_or_insert_with(Instant::now).elapsed()
                         > limits::BACKUP_RETRY_TIMEOUT;
-                // It skips a directory that it cannot load, and still exits with 0.
+                // `restic diff` skips directories that it cannot load and still exits with 0.
                 let is_partial = name == "restic diff" && line.starts_with("error");
                 // The first line usually has the cause, and the last one the conclusion.
                 errors.truncate(1);
@@ -476,7 +482,7 @@ fn is_snapshot_id(text: &str) -> bool {
     text.len() == 64 && text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-/// A file that never reaches the disk.
+/// Creates an anonymous in-memory file.
 fn in_memory(contents: &[u8]) -> io::Result<File> {
     let mut file = File::from(memfd_create("restic", MemfdFlags::CLOEXEC)?);
     file.write_all(contents)?;

@@ -5,13 +5,13 @@ use std::{collections::BTreeSet, env, path::Path, process::Command};
 use super::*;
 use crate::sys::{confine, snapshot};
 
-/// Prints everything about a tree that must survive.
+/// A script that prints the contents and metadata that a restore must preserve.
 const DESCRIBE: &str = r#"find . -printf '%p %y %m %U:%G %n %l %T@\n' | sort; find . -type f -exec cksum {} + | sort
     python3 -c 'import os; print([os.getxattr(path, "user.a") for path in (".", "file")])'"#;
 const FILL: &str = r#"mkdir dir; echo 1 >dir/inner; echo 1 >file; echo 1 >old; ln file hard; ln -s /etc link; mkfifo fifo
     truncate -s 4M sparse; chown -h 7:8 . file link; chmod 2750 .; chmod 4755 file; touch -d 2001-01-01 old
     python3 -c 'import os; [os.setxattr(path, "user.a", b"1") for path in (".", "file")]'"#;
-/// Changes that neither sizes nor modification times reveal, and a deletion.
+/// A script that deletes a file and makes changes that cannot be detected from sizes or modification times.
 const EDIT: &str = "echo 2 >old; touch -d 2001-01-01 old; rm hard fifo; cp -p file hard";
 
 struct Repository(PathBuf);
@@ -161,7 +161,7 @@ page[0] = 65; open('written', 'w').close(); open('resume').read(); page[0] = 66"
     let mut writer = tokio::process::Command::new("python3");
     let mut writer = writer.args(["-c", script]).current_dir(dir.path()).kill_on_drop(true).spawn().unwrap();
     sh(dir.path(), "cat written");
-    // Like the pass during a freeze, this one does not sync.
+    // This pass does not sync, just like the pass that runs while pods are frozen.
     node.restic.back_up(&node.source, Mode::Final).await.unwrap();
     sh(dir.path(), ": >resume");
     assert!(writer.wait().await.unwrap().success());

@@ -1,13 +1,13 @@
-//! Sets of CPUs, written as the kernel writes them: `0-3,8`.
+//! CPU sets in the kernel's list format, such as `0-3,8`.
 
 use std::collections::BTreeSet;
 
 use crate::limits;
 
-/// CPUs by their numbers.
+/// A set of logical CPU numbers.
 pub type CpuSet = BTreeSet<u32>;
 
-/// Reads a list. An empty one is the empty set, and a malformed one is `None`.
+/// Parses a CPU list. Returns the empty set for empty input and `None` for malformed input.
 pub fn parse(text: &str) -> Option<CpuSet> {
     let mut set = CpuSet::new();
     for range in text.split(',').map(str::trim).filter(|range| !range.is_empty()) {
@@ -20,7 +20,7 @@ pub fn parse(text: &str) -> Option<CpuSet> {
     Some(set)
 }
 
-/// Writes one.
+/// Formats a set as a CPU list.
 pub fn format(set: &CpuSet) -> String {
     let cpus: Vec<u32> = set.iter().copied().collect();
     let range = |run: &[u32]| match run {

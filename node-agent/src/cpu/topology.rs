@@ -1,24 +1,24 @@
 //! CPU topology.
 //!
-//! Which CPUs are threads of one core and which share their memory, and so which ones a container gets.
+//! Groups CPUs by core and NUMA node, and selects CPUs for containers accordingly.
 
 use std::{collections::BTreeMap, fs, path::Path};
 
 use super::set::{self, CpuSet};
 
-/// Where the kernel lists the CPUs that pods can be given: cgroup v2, cgroup v1, and all of the machine.
+/// Files that list the CPUs available to pods, in order of preference: cgroup v2, cgroup v1, all online CPUs.
 const USABLE: [&str; 3] = [
     "/sys/fs/cgroup/cpuset.cpus.effective",
     "/sys/fs/cgroup/cpuset/cpuset.effective_cpus",
     "/sys/devices/system/cpu/online",
 ];
 
-/// The CPUs of a machine: its NUMA nodes, each with its cores, each with its threads.
+/// A machine's logical CPUs, grouped by NUMA node and then by core.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Topology(pub Vec<Vec<CpuSet>>);
 
 impl Topology {
-    /// Asks the kernel. Where it does not tell, each CPU is a core and all are one node.
+    /// Reads the topology from sysfs. Falls back to one core per CPU and a single NUMA node.
     pub fn read() -> Self {
         let list = |path: &Path| set::parse(&fs::read_to_string(path).ok()?).filter(|cpus| !cpus.is_empty());
         let usable = USABLE.into_iter().find_map(|path| list(Path::new(path))).unwrap_or_default();
@@ -44,7 +44,8 @@ impl Topology {
         self.0.iter().flatten().flatten().copied().collect()
     }
 
-    /// Chooses CPUs among the free ones: from as few NUMA nodes as possible, and whole cores before single threads. Nothing if there are too few.
+    /// Selects `count` free CPUs from as few NUMA nodes as possible, preferring whole cores. Returns `None`
+    /// if too few are free.
     pub fn take(&self, free: &CpuSet, count: usize) -> Option<CpuSet> {
         let room = |cores: &[CpuSet]| cores.iter().flatten().filter(|cpu| free.contains(cpu)).count();
         let mut nodes: Vec<&[CpuSet]> = self.0.iter().map(Vec::as_slice).collect();
@@ -52,7 +53,8 @@ impl Topology {
         let mut taken = CpuSet::new();
         while taken.len() < count {
             let missing = count - taken.len();
-            // The fullest node that has enough leaves the emptier ones to larger containers. If none has, the emptiest gives all it has.
+            // Best fit, which leaves emptier NUMA nodes for larger containers. If no node fits, take all free
+            // CPUs of the emptiest.
             let at = nodes.iter().position(|cores| room(cores) >= missing).or(nodes.len().checked_sub(1))?;
             taken.extend(take_from(nodes.remove(at), free, missing));
         }
@@ -60,7 +62,7 @@ impl Topology {
     }
 }
 
-/// At most so many CPUs of one node.
+/// Selects up to `count` CPUs from one NUMA node.
 fn take_from(cores: &[CpuSet], free: &CpuSet, count: usize) -> CpuSet {
     let mut taken = CpuSet::new();
     for core in cores.iter().filter(|core| core.is_subset(free)) {
@@ -68,7 +70,7 @@ fn take_from(cores: &[CpuSet], free: &CpuSet, count: usize) -> CpuSet {
             taken.extend(core);
         }
     }
-    // Threads of cores that are in use already, so that whole cores stay whole.
+    // Prefer threads of partially used cores to avoid fragmenting free cores.
     let mut rest: Vec<CpuSet> = cores.iter().map(|core| &(core & free) - &taken).collect();
     rest.sort_by_key(CpuSet::len);
     let missing = count - taken.len();
@@ -82,7 +84,7 @@ mod tests {
 
     #[test]
     fn a_container_gets_whole_cores_of_one_node_where_it_can() {
-        // Two nodes of two cores; CPU n and CPU n + 4 are threads of one core.
+        // Two NUMA nodes with two cores each. CPUs n and n + 4 are threads of the same core.
         let node = |cores: [u32; 2]| cores.map(|cpu| CpuSet::from([cpu, cpu + 4])).to_vec();
         let machine = Topology(vec![node([0, 1]), node([2, 3])]);
         for (free, count, expected) in [

@@ -1,7 +1,7 @@
-//! A runtime in memory, for tests: the same promises as a real one, without root, images or processes.
+//! An in-memory runtime for tests. It follows the CRI contract but needs no root access, images or processes.
 //!
-//! Containers run until a test says otherwise ([`Fake::exit`]), or end by themselves as scripted for their
-//! command ([`Fake::script_exit`]). A stopped container exits with 137 as if it had ignored its signal.
+//! Containers run until a test calls [`Fake::exit`], or exit immediately if scripted with
+//! [`Fake::script_exit`]. A stopped container exits with 137, as if it had ignored its stop signal.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -12,10 +12,10 @@ use tokio::sync::broadcast;
 use super::{Error, Events, Kind, PullProgress, Result, Runtime, Selector, v1};
 use crate::sys::{Clock, clock::to_nanos};
 
-/// Events kept for a slow reader.
+/// Maximum events buffered for a slow subscriber.
 const EVENTS_MAX: usize = 1_024;
 
-/// The runtime in memory.
+/// The in-memory runtime.
 pub struct Fake {
     clock: Clock,
     state: Mutex<State>,
@@ -31,7 +31,7 @@ struct State {
     configs: BTreeMap<String, v1::ContainerConfig>,
     images: BTreeSet<String>,
     registry: BTreeSet<String>,
-    /// Seconds that the pull of an image takes, and how many of them are over.
+    /// Total and elapsed seconds of each scripted slow pull.
     slow_pulls: BTreeMap<String, (u64, u64)>,
     exits: BTreeMap<String, VecDeque<i32>>,
     execs: BTreeMap<String, i32>,
@@ -53,7 +53,7 @@ impl Fake {
         Self { clock, state, events: broadcast::channel(EVENTS_MAX).0 }
     }
 
-    /// Ends a running container of a name, as if its process had exited.
+    /// Makes the named running container exit with `code`.
     pub fn exit(&self, container: &str, code: i32) {
         let id = {
             let state = self.state.lock();
@@ -65,37 +65,37 @@ impl Fake {
         }
     }
 
-    /// The next starts of a container of this name end at once with these codes, in order.
+    /// Makes the next starts of the named container exit immediately with these codes, in order.
     pub fn script_exit(&self, container: &str, codes: &[i32]) {
         self.state.lock().exits.entry(container.to_owned()).or_default().extend(codes);
     }
 
-    /// The node has this image from now on, without a pull.
+    /// Adds an image to the node without a pull.
     pub fn import(&self, image: &str) {
         self.state.lock().images.insert(image.to_owned());
     }
 
-    /// The next pull of this image takes so many seconds, in each of which a MiB arrives.
+    /// Makes the next pull of `image` take `seconds`, at 1 MiB per second.
     pub fn script_slow_pull(&self, image: &str, seconds: u64) {
         self.state.lock().slow_pulls.insert(image.to_owned(), (seconds, 0));
     }
 
-    /// What `exec_sync` in a container of this name answers from now on.
+    /// Sets the exit code of `exec_sync` in the named container.
     pub fn script_exec(&self, container: &str, code: i32) {
         self.state.lock().execs.insert(container.to_owned(), code);
     }
 
-    /// The next `times` calls of this name fail.
+    /// Makes the next `times` invocations of `call` fail.
     pub fn refuse(&self, call: &'static str, times: u32, error: Error) {
         self.state.lock().refuse.insert(call, (times, error));
     }
 
-    /// What was asked so far: calls that change something, with the name of their subject.
+    /// Returns the mutating calls so far, each with the name of its target.
     pub fn calls(&self) -> Vec<String> {
         self.state.lock().calls.clone()
     }
 
-    /// The configuration of the newest container of a name.
+    /// Returns the configuration of the newest container with this name.
     pub fn config(&self, container: &str) -> Option<v1::ContainerConfig> {
         let state = self.state.lock();
         let newest =
@@ -120,7 +120,7 @@ impl Fake {
             .collect()
     }
 
-    /// How many sandboxes and containers there are, dead ones included.
+    /// Returns the number of sandboxes and containers, including stopped ones.
     pub fn counts(&self) -> (usize, usize) {
         let state = self.state.lock();
         (state.sandboxes.len(), state.containers.len())
@@ -156,7 +156,7 @@ impl Fake {
         self.announce(&state, id, v1::ContainerEventType::ContainerStoppedEvent);
     }
 
-    /// A reader that is gone needs no event.
+    /// Broadcasts a container event to any subscribers.
     fn announce(&self, state: &State, id: &str, kind: v1::ContainerEventType) {
         let sandbox = state.owners.get(id).and_then(|owner| state.sandboxes.get(owner));
         let _ = self.events.send(v1::ContainerEventResponse {
@@ -187,13 +187,13 @@ pub fn no_such(what: &str, id: &str) -> Error {
     Error::new(Kind::NotFound, format!("{what} {id:?} not found"))
 }
 
-/// The entry for a sandbox in a list.
+/// Converts a sandbox status to a list entry.
 pub fn listed_sandbox(status: v1::PodSandboxStatus) -> v1::PodSandbox {
     let v1::PodSandboxStatus { id, metadata, state, created_at, labels, annotations, .. } = status;
     v1::PodSandbox { id, metadata, state, created_at, labels, annotations, runtime_handler: String::new() }
 }
 
-/// The entry for a container in a list.
+/// Converts a container status to a list entry.
 pub fn listed_container(status: v1::ContainerStatus, pod_sandbox_id: String) -> v1::Container {
     v1::Container {
         id: status.id,

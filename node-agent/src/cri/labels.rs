@@ -1,5 +1,5 @@
-//! The labels and annotations by which a pod's sandboxes and containers are found again after a restart
-//! (invariant N1). They are upstream's, so another kubelet could adopt them too.
+//! Labels and annotations that identify a pod's sandboxes and containers after an agent restart (invariant
+//! N1). They match upstream's, so a kubelet could adopt the containers too.
 
 /// UID of the pod.
 pub const POD_UID: &str = "io.kubernetes.pod.uid";
@@ -10,19 +10,21 @@ pub const POD_NAMESPACE: &str = "io.kubernetes.pod.namespace";
 /// Name of the container in the pod's specification.
 pub const CONTAINER_NAME: &str = "io.kubernetes.container.name";
 
-/// Annotation: a hash of what cannot change without a restart.
+/// Annotation: a hash of the fields that require a restart to change.
 pub const HASH: &str = "io.kubernetes.container.hash";
-/// Annotation: how often the container was restarted before this incarnation.
+/// Annotation: the container's restart count.
 pub const RESTART_COUNT: &str = "io.kubernetes.container.restartCount";
-/// Annotation: where the container writes its last words.
+/// Annotation: the path of the container's termination message file.
 pub const TERMINATION_PATH: &str = "io.kubernetes.container.terminationMessagePath";
 /// Annotation: `File` or `FallbackToLogsOnError`.
 pub const TERMINATION_POLICY: &str = "io.kubernetes.container.terminationMessagePolicy";
-/// Annotation: the resources with which the container was started, as the API writes them. Ours: upstream keeps a file of its own.
+/// Annotation: the resources the container was started with, in API format. Kontiki-specific; upstream uses a
+/// separate file.
 pub const RESOURCES: &str = "io.kontiki.container.resources";
-/// Annotation: ids of the images that the container has as volumes, separated by commas, so that they are known to be in use. Ours.
+/// Annotation: comma-separated IDs of the container's image volumes, which marks those images as in use.
+/// Kontiki-specific.
 pub const VOLUME_IMAGES: &str = "io.kontiki.container.volumeImages";
-/// Annotation: the pod's grace period in seconds, for when the pod itself is no longer known.
+/// Annotation: the pod's grace period in seconds, used when the Pod object is no longer available.
 pub const GRACE: &str = "io.kubernetes.pod.terminationGracePeriod";
-/// Annotation: how often all containers of the pod were restarted together before this one was made.
+/// Annotation: the number of all-container restarts of the pod before this container was created.
 pub const ROUND: &str = "io.kontiki.container.round";

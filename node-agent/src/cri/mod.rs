@@ -1,5 +1,5 @@
-//! The container runtime as the agent sees it: CRI v1 and its client, the labels that the agent gives to what it makes, and an
-//! in-memory fake that keeps the same promises.
+//! The agent's interface to the container runtime: the CRI v1 client, sandbox and container labels, and an
+//! in-memory fake.
 
 pub mod fake;
 pub mod labels;

@@ -1,18 +1,19 @@
-//! The node's side of dynamic resource allocation: drivers prepare the devices of a pod's ResourceClaims before it has a sandbox, and unprepare them
-//! when the last pod of the node that uses a claim has ended.
+//! Dynamic resource allocation on the node. Drivers prepare a pod's ResourceClaims before its sandbox is
+//! created, and unprepare a claim when the last pod on the node that uses it terminates.
 //!
 //! ```text
 //! ResourceClaim, allocated and reserved for the pod ──▶ checkpoint ──▶ NodePrepareResources ──▶ CDI names ──▶ containers
 //! ```
 //!
-//! A claim is in the pod's checkpoint before a driver is asked for it, and until the driver has said that nothing is left. So whoever comes after a
-//! crash unprepares it, also if the API has forgotten pod and claim by then. Until that is done the pod is not reported as ended: its devices would
-//! go to another pod.
+//! A claim is checkpointed before its driver is called, and stays in the checkpoint until the driver confirms
+//! that it is unprepared. It can therefore be unprepared after a crash, even if the pod and the claim have
+//! been deleted. The pod is reported as terminated only after that confirmation, because reporting it allows
+//! its devices to be allocated to another pod.
 //!
-//! | module | is |
+//! | module | purpose |
 //! |---|---|
 //! | [`claim`] | pure: which claims a pod uses, and which of their devices a container gets |
-//! | [`registration`] | drivers that come and go |
+//! | [`registration`] | driver registration and deregistration |
 //! | [`prepare`] | preparing and unpreparing |
 
 pub mod claim;
@@ -62,24 +63,24 @@ pub enum Error {
     Checkpoint(#[from] checkpoint::Error),
 }
 
-/// The DRA drivers of this node, and the claims that they were asked for.
+/// The node's DRA drivers and the claims passed to them.
 pub struct Drivers {
-    /// The oldest first. A driver is there twice while a new version takes over.
+    /// Oldest first. A driver appears twice during a rolling update.
     registered: watch::Sender<Vec<Registered>>,
     claims: Checkpoints<Vec<Claim>>,
-    /// One call at a time for each claim, by UID.
+    /// Serializes driver calls per claim UID.
     calling: KeyedMutex<String>,
 }
 
 struct Registered {
     name: String,
-    /// By which it registered.
+    /// The registration socket.
     socket: PathBuf,
     client: DraPluginClient<Channel>,
 }
 
 impl Drivers {
-    /// No drivers yet, and the claims that the last agent left.
+    /// Restores claims from checkpoints. No drivers are registered yet.
     pub fn load(options: &Options) -> Self {
         Self {
             registered: watch::Sender::new(Vec::new()),
@@ -93,7 +94,7 @@ impl Drivers {
         self.claims.get(uid).unwrap_or_default()
     }
 
-    /// Whether there are any.
+    /// Whether a pod has checkpointed claims.
     pub fn holds(&self, uid: &str) -> bool {
         self.claims.contains(uid)
     }
@@ -106,11 +107,11 @@ impl Drivers {
             .map(|driver| driver.client.clone())
     }
 
-    /// A driver that has registered, or does so soon: drivers start with the node, too.
+    /// Returns a driver's client. Waits for registration, because the driver may still be starting.
     async fn wait_for(&self, name: &str) -> Result<DraPluginClient<Channel>, Error> {
         let mut registered = self.registered.subscribe();
         let is_there = registered.wait_for(|all| all.iter().any(|driver| driver.name == name));
-        // Whether it came or the time is over shows now.
+        // A timeout is reported as `NotRegistered` below.
         drop(tokio::time::timeout(limits::DRIVER_WAIT, is_there).await);
         self.find(name).ok_or_else(|| Error::NotRegistered(name.to_owned()))
     }

@@ -1,15 +1,16 @@
-//! `$(NAME)` in commands, arguments and variables.
+//! Expands `$(NAME)` references in commands, arguments and environment variables.
 
 use crate::budget::{Budget, Exceeded};
 
-/// Replaces `$(NAME)` by what `lookup` knows; unknown names stay as they are, and `$$` is a `$` that does not
-/// begin a reference. What is put in is taken from the budget.
+/// Replaces each `$(NAME)` using `lookup`. Unknown references are left unchanged, and `$$` is an escaped `$`.
+/// Substituted bytes are charged to `budget`.
 pub fn expand<'v>(
     text: &str,
     lookup: impl Fn(&str) -> Option<&'v str>,
     budget: &Budget,
 ) -> Result<String, Exceeded> {
-    // Nothing after the last parenthesis can be a reference, and searching it again and again would be quadratic.
+    // Text after the last closing parenthesis cannot contain a reference, and rescanning it would take
+    // quadratic time.
     let unclosed = text.len() - text.rfind(')').map_or(0, |at| at + 1);
     let mut out = String::with_capacity(text.len());
     let mut rest = text;

@@ -1,4 +1,4 @@
-//! Fields of a pod and of its containers' resources, as variables and downward API files show them.
+//! Resolves pod and container resource fields for downward API variables and files.
 
 use std::collections::BTreeMap;
 
@@ -8,10 +8,10 @@ use k8s_openapi::api::core::v1::{Container, ResourceFieldSelector};
 use super::{Error, Facts};
 use crate::{resources, spec};
 
-/// What the node can give to pods; shown as the limit of containers that have none.
+/// The node's allocatable resources, reported as the limits of containers that set none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Allocatable {
-    /// Thousandths of processors.
+    /// CPU in millicores.
     pub cpu_millis: i64,
     /// Memory in bytes.
     pub memory_bytes: i64,
@@ -47,18 +47,18 @@ pub fn of_pod(facts: &Facts<'_>, path: &str) -> Result<String, Error> {
     }
 }
 
-/// `metadata.labels['app']` as its two parts.
+/// Splits a path such as `metadata.labels['app']` into the map and the key.
 fn subscript(path: &str) -> Option<(&str, &str)> {
     let (map, rest) = path.split_once("['")?;
     Some((map, rest.strip_suffix("']")?))
 }
 
-/// One `key="value"` per line, by key, quoted as Go quotes.
+/// Formats a map as sorted `key="value"` lines with Go-style quoting.
 fn listed(map: &BTreeMap<String, String>) -> String {
     map.iter().map(|(key, value)| format!("{key}={value:?}")).collect::<Vec<_>>().join("\n")
 }
 
-/// The value of a resource of a container, in units of the divisor, rounded up.
+/// Returns a container's resource request or limit in units of the divisor, rounded up.
 pub fn of_resources(
     facts: &Facts<'_>,
     container: &Container,

@@ -1,19 +1,21 @@
-//! Variables that name the services a pod can see, in the form Docker links had.
+//! Service environment variables in the Docker links format.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use client::Informer;
 use k8s_openapi::api::core::v1::{Service, ServicePort};
 
-/// The namespace whose API service every pod sees.
+/// The namespace of the API server's Service, which every pod sees.
 const MASTER_NAMESPACE: &str = "default";
-/// The API service.
+/// The name of the API server's Service.
 const MASTER_NAME: &str = "kubernetes";
 
-/// The Services that may give variables to a pod of a namespace. A cluster can have thousands of others.
+/// Returns only the Services that can contribute variables to a pod in `namespace`. A cluster can have
+/// thousands of others.
 pub fn visible(all: &Informer<Service>, namespace: &str, links: bool) -> Vec<Arc<Service>> {
     let mut visible = if links { all.in_namespace(namespace) } else { Vec::new() };
-    // Other clusters decide how many derived Services there are, and too many variables keep a container from starting.
+    // Skip Services derived from ServiceImports: other clusters control their number, and too many variables
+    // prevent a container from starting.
     visible.retain(|service| {
         client::refs::controller_of(&service.metadata).is_none_or(|owner| owner.kind != "ServiceImport")
     });
@@ -21,7 +23,8 @@ pub fn visible(all: &Informer<Service>, namespace: &str, links: bool) -> Vec<Arc
     visible
 }
 
-/// The variables for a pod of a namespace. Without `links` only the API service is shown.
+/// Returns the service variables for a pod in `namespace`. If `links` is false, only the `kubernetes` Service
+/// is included.
 pub fn variables<'a>(
     namespace: &str,
     links: bool,
@@ -32,7 +35,7 @@ pub fn variables<'a>(
         let name = service.metadata.name.as_deref().unwrap_or("");
         let from = service.metadata.namespace.as_deref().unwrap_or("");
         let master = from == MASTER_NAMESPACE && name == MASTER_NAME;
-        // A service of the pod's own namespace hides the API service of the same name.
+        // A Service in the pod's namespace takes precedence over the API server's Service of the same name.
         if from == namespace && (links || master) {
             chosen.insert(name, service);
         } else if master {

@@ -1,4 +1,5 @@
-//! `/var/log/containers`: one symbolic link for each container, whose name tells log collectors whose log it is.
+//! Maintains `/var/log/containers`: one symlink per container, whose name identifies the container to log
+//! collectors.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -21,7 +22,8 @@ pub struct Link {
 }
 
 impl Link {
-    /// The link of a container with these labels, named as the kubelet names it. `None` for a container that no agent made.
+    /// Builds a container's link from its labels, using the kubelet's naming. Returns `None` for containers
+    /// that do not belong to a pod.
     pub fn new(id: &str, of: &HashMap<String, String>, restarts: u32) -> Option<Self> {
         let [pod, namespace, uid, container] =
             [labels::POD_NAME, labels::POD_NAMESPACE, labels::POD_UID, labels::CONTAINER_NAME]
@@ -33,7 +35,7 @@ impl Link {
         Some(Self { name: format!("{stem}.log").into(), target: target.into() })
     }
 
-    /// Makes it in a directory. That it is there is success.
+    /// Creates the link in `dir`. Succeeds if it already exists.
     pub fn create(&self, dir: &Path) -> io::Result<()> {
         match symlink(&self.target, dir.join(&self.name)) {
             Err(e) if e.kind() == io::ErrorKind::AlreadyExists => Ok(()),
@@ -51,11 +53,12 @@ pub fn list(dir: &Path) -> Vec<Link> {
     entries.filter_map(link).collect()
 }
 
-/// Removes the links of containers that are gone and makes those that are missing. `present` must have been listed before the containers,
-/// or the link of a new container could be removed.
+/// Removes stale links and creates missing ones. The caller must list the existing links (`present`) before
+/// it lists `containers`. Otherwise a new container's link could be removed as stale.
 pub fn reconcile(dir: &Path, present: Vec<Link>, containers: &[v1::Container]) -> io::Result<()> {
     let link = |c: &v1::Container| Link::new(&c.id, &c.labels, c.metadata.as_ref()?.attempt);
-    // Long names lose the container's id, and then the newest incarnation has the link.
+    // Truncating a long link name can cut off the container ID, so several instances of a container may share
+    // a name. The newest instance then gets the link.
     let mut oldest_first: Vec<_> = containers.iter().collect();
     oldest_first.sort_by_key(|c| c.metadata.as_ref().map(|metadata| metadata.attempt));
     let mut missing: BTreeMap<OsString, Link> =

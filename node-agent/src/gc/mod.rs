@@ -1,6 +1,6 @@
 //! Garbage collection.
 //!
-//! What piles up: images, logs, and data of volumes that are no more. Dead containers are removed by their pods' plans.
+//! Cleans up images, logs and the data of deleted volumes. Dead containers are removed by their pod workers.
 
 pub mod images;
 pub mod log_links;

@@ -1,10 +1,10 @@
-//! What a Node leaves to a cloud-controller-manager, and what it tells it.
+//! Node integration with an external cloud-controller-manager.
 
 use k8s_openapi::api::core::v1::{NodeAddress, NodeStatus, Taint};
 
 use crate::options::Options;
 
-/// The annotation that tells the cloud which of the machine's addresses have to be the node's.
+/// The annotation that tells the cloud provider which addresses to use as node IPs.
 pub const PROVIDED_NODE_IP: &str = "alpha.kubernetes.io/provided-node-ip";
 
 /// The value of [`PROVIDED_NODE_IP`].
@@ -12,7 +12,7 @@ pub fn provided_node_ip(options: &Options) -> Option<String> {
     options.external_cloud_provider.then(|| options.node_ips().join(","))
 }
 
-/// Keeps pods away from a new Node until the cloud has initialized it and takes the taint away.
+/// Returns the taint that keeps pods off a new Node until the cloud provider initializes it.
 pub fn taint(options: &Options) -> Option<Taint> {
     options.external_cloud_provider.then(|| Taint {
         key: "node.cloudprovider.kubernetes.io/uninitialized".into(),
@@ -22,7 +22,8 @@ pub fn taint(options: &Options) -> Option<Taint> {
     })
 }
 
-/// The addresses that have to stay. The agent writes only the first ones, by which the cloud's controller may have to run.
+/// Returns the existing addresses if the cloud provider owns them. The agent sets only the initial addresses,
+/// which the cloud controller may need to start.
 pub fn addresses(options: &Options, last: &NodeStatus) -> Option<Vec<NodeAddress>> {
     last.addresses.clone().filter(|known| options.external_cloud_provider && !known.is_empty())
 }

@@ -1,13 +1,13 @@
-//! The node itself: its Node object, its status, its Lease.
+//! Maintains this node's Node object, status and Lease.
 //!
-//! | module | is |
+//! | module | purpose |
 //! |---|---|
-//! | [`status`] | pure: what the Node says, from facts |
+//! | [`status`] | pure: computes Node status |
 //! | [`register`] | creating the Node, writing its status |
-//! | `cloud` | pure: what is left to the controller of a cloud |
+//! | `cloud` | pure: external cloud provider support |
 //! | [`lease`] | the heartbeat |
 //! | [`neighbors`] | probes of a few other nodes |
-//! | [`shutdown`] | ending pods before the machine ends |
+//! | [`shutdown`] | graceful node shutdown |
 
 mod cloud;
 pub mod lease;
@@ -18,7 +18,7 @@ pub mod status;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 
-/// The reference that makes a Node an owner of an object.
+/// Returns an owner reference to a Node.
 pub(crate) fn owner_reference(name: &str, uid: &str) -> OwnerReference {
     let (name, uid) = (name.to_owned(), uid.to_owned());
     OwnerReference { api_version: "v1".into(), kind: "Node".into(), name, uid, ..OwnerReference::default() }

@@ -23,19 +23,20 @@ pub enum Error {
     Http(#[from] http::Error),
 }
 
-/// Where a hook acts.
+/// The container that a hook runs against.
 pub struct Target<'a> {
-    /// To run commands.
+    /// The runtime, for exec hooks.
     pub runtime: &'a dyn cri::Runtime,
     /// The container's specification.
     pub container: &'a Container,
-    /// The incarnation.
+    /// The ID of the container instance.
     pub container_id: &'a str,
-    /// Where the pod is.
+    /// The pod's IP address, for HTTP hooks.
     pub pod_ip: &'a str,
 }
 
-/// Runs a hook to its end. Cancel-safe: a dropped hook simply ends, as far as the container lets it.
+/// Runs a hook to completion. Cancel-safe: dropping the future aborts the hook, as far as the container
+/// allows.
 pub async fn run(target: &Target<'_>, hook: &LifecycleHandler) -> Result<(), Error> {
     if let Some(action) = &hook.exec {
         let command = action.command.clone().unwrap_or_default();
@@ -48,7 +49,7 @@ pub async fn run(target: &Target<'_>, hook: &LifecycleHandler) -> Result<(), Err
     }
     if let Some(action) = &hook.http_get {
         let get = Get::of(action, target.container, target.pod_ip)?;
-        // As upstream: any answer at all means that the hook was heard.
+        // As upstream, any HTTP response counts as success.
         get.send("kube-lifecycle/1.37", limits::HTTP_HOOK_TIMEOUT).await?;
         return Ok(());
     }

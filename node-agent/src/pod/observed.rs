@@ -1,5 +1,5 @@
-//! What the runtime has of a pod: the only memory of running containers there is, so that a restarted agent
-//! picks up where the last one ended (invariant N1).
+//! A pod's observed state in the runtime. This is the only record of running containers, so a restarted agent
+//! resumes where it left off (invariant N1).
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ContainerUser, LinuxContainerUser, ResourceRequirements};
@@ -12,120 +12,120 @@ use crate::{
 /// A sandbox of the pod.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sandbox {
-    /// Its id.
+    /// The sandbox ID.
     pub id: String,
-    /// How many sandboxes the pod had before.
+    /// The number of earlier sandboxes of this pod.
     pub attempt: u32,
-    /// Whether it is up.
+    /// Whether the sandbox is ready.
     pub ready: bool,
-    /// When it was created.
+    /// The creation time.
     pub created_at: Timestamp,
-    /// Its addresses; none with the node's network.
+    /// The sandbox's IP addresses. Empty for host network pods.
     pub ips: Vec<String>,
 }
 
-/// Where a container is in its life.
+/// A container's lifecycle state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
     /// Not started yet.
     Created,
-    /// Runs.
+    /// Currently running.
     Running,
-    /// Ended.
+    /// Terminated.
     Exited,
-    /// The runtime lost track of it.
+    /// The runtime cannot determine the state.
     Unknown,
 }
 
-/// An incarnation of one of the pod's containers.
+/// An instance of one of the pod's containers.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Container {
-    /// Its id.
+    /// The container ID.
     pub id: String,
-    /// The sandbox it is in.
+    /// The ID of the container's sandbox.
     pub sandbox_id: String,
-    /// Its name in the pod's specification.
+    /// The container name in the pod spec.
     pub name: String,
-    /// How often the container was restarted before this incarnation.
+    /// The restart count of this instance.
     pub restarts: u32,
-    /// How often all containers of the pod were restarted together before this incarnation.
+    /// The number of all-container restarts of the pod before this instance.
     pub round: u32,
-    /// Where it is in its life.
+    /// The lifecycle state.
     pub state: State,
-    /// When it was created.
+    /// The creation time.
     pub created_at: Timestamp,
-    /// When it was started.
+    /// The start time.
     pub started_at: Option<Timestamp>,
-    /// When it ended.
+    /// The termination time.
     pub finished_at: Option<Timestamp>,
-    /// How it ended.
+    /// The exit code.
     pub exit_code: i32,
-    /// Why it ended, in a word.
+    /// The termination reason, such as `Completed`.
     pub reason: String,
-    /// Its last words.
+    /// The termination message.
     pub message: String,
-    /// The image as it was asked for.
+    /// The requested image name.
     pub image: String,
-    /// The image as it was resolved.
+    /// The resolved image ID.
     pub image_id: String,
-    /// Hash of the specification it was made from.
+    /// Hash of the container spec that this instance was created from.
     pub hash: String,
-    /// Whether its last words may be taken from its log.
+    /// Whether the termination message may fall back to the log.
     pub log_fallback: bool,
-    /// The resources that it has; unknown of those that an agent without this knowledge started.
+    /// The applied resources. `None` if the agent that started the container did not record them.
     pub resources: Option<ResourceRequirements>,
-    /// Who it runs as.
+    /// The user that the container runs as.
     pub user: Option<ContainerUser>,
 }
 
 impl Container {
-    /// Whether it ended with success.
+    /// Whether the container exited with code 0.
     pub fn succeeded(&self) -> bool {
         self.state == State::Exited && self.exit_code == 0
     }
 
-    /// When it ended, if it has.
+    /// Returns the termination time, if the container has exited.
     pub fn ended_at(&self) -> Option<Timestamp> {
         (self.state == State::Exited).then(|| self.finished_at.unwrap_or(self.created_at))
     }
 }
 
-/// Everything the runtime has of one pod, newest first.
+/// A pod's sandboxes and containers in the runtime, newest first.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Observed {
-    /// Its sandboxes.
+    /// The pod's sandboxes.
     pub sandboxes: Vec<Sandbox>,
-    /// Its containers, of all sandboxes.
+    /// The pod's containers, across all sandboxes.
     pub containers: Vec<Container>,
 }
 
 impl Observed {
-    /// The newest incarnation of a container.
+    /// Returns the newest instance of a container.
     pub fn newest(&self, name: &str) -> Option<&Container> {
         self.containers.iter().find(|c| c.name == name)
     }
 
-    /// The newest incarnation of a container in a given sandbox.
+    /// Returns the newest instance of a container in the given sandbox.
     pub fn newest_in(&self, sandbox_id: &str, name: &str) -> Option<&Container> {
         self.containers.iter().find(|c| c.name == name && c.sandbox_id == sandbox_id)
     }
 
-    /// The incarnation before the newest.
+    /// Returns the previous instance of a container.
     pub fn previous(&self, name: &str) -> Option<&Container> {
         self.containers.iter().filter(|c| c.name == name).nth(1)
     }
 
-    /// The sandbox containers may start in: the newest, if it is up and has what it needs.
+    /// Returns the newest sandbox if it is ready and has an IP address or uses the host network.
     pub fn usable_sandbox(&self, host_network: bool) -> Option<&Sandbox> {
         self.sandboxes.first().filter(|s| s.ready && (host_network || !s.ips.is_empty()))
     }
 
-    /// Containers that run (or may run).
+    /// Returns the containers that are running or in an unknown state.
     pub fn running(&self) -> impl Iterator<Item = &Container> {
         self.containers.iter().filter(|c| matches!(c.state, State::Running | State::Unknown))
     }
 
-    /// Asks the runtime for everything of a pod.
+    /// Queries the runtime for a pod's sandboxes and containers.
     pub async fn of(runtime: &dyn cri::Runtime, uid: &str) -> cri::Result<Self> {
         let selector = || cri::Selector::from([(labels::POD_UID.to_owned(), uid.to_owned())]);
         let mut observed = Self::default();
@@ -140,13 +140,13 @@ impl Observed {
             }
         }
         observed.sandboxes.sort_by_key(|s| std::cmp::Reverse((s.attempt, s.created_at)));
-        // By the count and not by the time, because the clock may have been set back between two incarnations.
+        // Sort by restart count first, because the clock may have been set back between instances.
         observed.containers.sort_by_key(|c| std::cmp::Reverse((c.restarts, c.created_at)));
         Ok(observed)
     }
 }
 
-/// What went away between listing and asking is simply not there.
+/// Maps `NotFound` to `None`, for objects removed after they were listed.
 fn found<T>(outcome: cri::Result<T>) -> cri::Result<Option<T>> {
     match outcome {
         Ok(value) => Ok(Some(value)),

@@ -1,10 +1,10 @@
-//! The cgroups of all pods and of the QoS classes, with the kubelet's layout and values.
+//! Manages the top-level pod cgroup and the QoS class cgroups, using the kubelet's layout and values.
 //!
 //! ```text
 //! kubepods           the node's CPUs and memory, less what is reserved for the system
 //! ├── podUID         a Guaranteed pod: its CPU request
 //! ├── burstable      the sum of the CPU requests of its pods
-//! └── besteffort     the least share there is
+//! └── besteffort     the minimum CPU share
 //! ```
 
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use crate::{
     sys::{Facts, cgroup::Limits},
 };
 
-/// Keeps the limits up to date until shutdown, as pods come, go and are resized.
+/// Updates the limits as pods are added, removed and resized, until shutdown.
 pub async fn run(shared: Arc<Shared>, shutdown: CancellationToken) {
     let mut changes = shared.allocations.freed();
     let work = async {
@@ -32,7 +32,8 @@ pub async fn run(shared: Arc<Shared>, shutdown: CancellationToken) {
     shutdown.run_until_cancelled(work).await;
 }
 
-/// Sets the limits. A new sandbox needs this too: the runtime removes these cgroups with their last pod, and makes them anew with defaults.
+/// Applies the limits. Also needed after creating a sandbox, because the runtime removes these cgroups with
+/// their last pod and recreates them with defaults.
 pub fn apply(shared: &Shared) {
     let began = tokio::time::Instant::now();
     for (group, limits) in plan(&shared.options, &shared.facts, shared.allocations.burstable_cpu_millis()) {

@@ -1,4 +1,4 @@
-//! The sandbox of a pod, as CRI describes it.
+//! Builds a pod's CRI sandbox configuration.
 
 use std::collections::HashMap;
 
@@ -11,7 +11,8 @@ use crate::{
     spec,
 };
 
-/// The sandbox a pod gets. `resolv_conf` is the text of the host's resolver configuration, and `users` are the pod's own.
+/// Returns a pod's sandbox configuration. `resolv_conf` is the content of the host's resolver configuration,
+/// and `users` is the pod's user namespace.
 pub fn config(
     pod: &Pod,
     options: &Options,

@@ -1,7 +1,7 @@
-//! The pod's status as the API shows it: a pure function of the same inputs as the plan, and of the plan.
+//! Computes pod status as a pure function of the plan and its inputs.
 //!
-//! Rules and words are upstream's (kubelet `convertToAPIContainerStatuses`): a container that waits to be
-//! started again shows why it waits and keeps its last end in `lastState`.
+//! Rules and messages match the kubelet's `convertToAPIContainerStatuses`: a container awaiting a restart
+//! reports a waiting reason, with its last termination in `lastState`.
 
 use std::collections::BTreeMap;
 
@@ -28,16 +28,16 @@ use crate::{
     volume::mounts::is_recursive,
 };
 
-/// Facts about the node that end up in pods' statuses.
+/// Node information used in pod status.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Node {
     /// The node's addresses.
     pub ips: Vec<String>,
-    /// Name of the runtime, the scheme of container ids.
+    /// The runtime's name, used as the scheme of container IDs.
     pub runtime: String,
 }
 
-/// Computes the status. `last` is what was reported before (by this agent or the one before it).
+/// Computes the status. `last` is the previously reported status, possibly from before an agent restart.
 pub fn generate(context: Context<'_>, plan: &Plan, node: &Node, last: &PodStatus) -> PodStatus {
     let pod = context.pod;
     let (mut init, mut regular) =
@@ -57,11 +57,12 @@ pub fn generate(context: Context<'_>, plan: &Plan, node: &Node, last: &PodStatus
         row.last_state.get_or_insert_default();
     }
     let stop = context.memory.stopped.as_ref().or(plan.stop.as_ref());
-    // A pod that the node refused has no containers, not even some that wait.
+    // A rejected pod has no container statuses, not even waiting ones.
     let is_refused =
         stop.is_some() && context.observed.containers.is_empty() && last.container_statuses.is_none();
     let phase = match phase::of(pod, &init, &regular, stop.is_some(), plan.stopping, last.phase.as_deref()) {
-        // Containers that never started will not start now. A Job waits for the last phase before it lets go of a pod.
+        // The deleted pod has been torn down, so containers that have not started never will. Report a
+        // terminal phase, because the Job controller waits for one.
         phase if plan.finished && spec::is_deleting(pod) && !phase.is_terminal() => Phase::Failed,
         phase if phase.is_terminal() && plan.interrupted => phase::interrupted(last.phase.as_deref()),
         phase => phase,
@@ -94,7 +95,7 @@ pub fn generate(context: Context<'_>, plan: &Plan, node: &Node, last: &PodStatus
     status
 }
 
-/// What the pod as a whole was given of each resource that it or a container asks for.
+/// Returns the pod's total allocation of each requested resource.
 fn allocated(pod: &Pod) -> Option<BTreeMap<String, Quantity>> {
     let all = spec::containers(pod).map(|(_, c)| &c.resources).chain([&spec::of(pod).resources]).flatten();
     let names = all.filter_map(|own| own.requests.as_ref()).flat_map(BTreeMap::keys);
@@ -102,7 +103,7 @@ fn allocated(pod: &Pod) -> Option<BTreeMap<String, Quantity>> {
     Some(amounts.collect::<BTreeMap<_, _>>()).filter(|amounts| !amounts.is_empty())
 }
 
-/// Ephemeral containers are never ready: nobody waits for them.
+/// Returns the statuses of ephemeral containers, which are never ready.
 fn ephemeral(context: Context<'_>, plan: &Plan, node: &Node, last: &PodStatus) -> Vec<ContainerStatus> {
     let row = |c: &ContainerSpec| {
         let before = last.ephemeral_container_statuses.iter().flatten().find(|s| s.name == c.name);
@@ -203,7 +204,7 @@ fn mounts(container: &ContainerSpec) -> Option<Vec<VolumeMountStatus>> {
     container.volume_mounts.as_ref().map(|mounts| mounts.iter().map(status).collect())
 }
 
-/// A container the runtime has nothing of: not started yet, or long gone.
+/// Returns the status of a container that is not in the runtime, because it has not started or was removed.
 fn unseen(
     context: Context<'_>,
     plan: &Plan,
@@ -229,7 +230,8 @@ fn unseen(
     status
 }
 
-/// The runtime lost a container the API knows of: what had ended stays ended; what ran is said to be lost.
+/// Returns the status of a previously reported container that is missing from the runtime. A terminated state
+/// is preserved; a running container is reported as lost.
 fn known(context: Context<'_>, before: &ContainerStatus, fresh: ContainerStatus) -> ContainerStatus {
     let state = before.state.clone().unwrap_or_default();
     if state.terminated.is_some() {
@@ -267,7 +269,7 @@ fn running(container: &Container) -> ContainerState {
     ContainerState { running: Some(ContainerStateRunning { started_at }), ..ContainerState::default() }
 }
 
-/// What a container waits for that has nothing against it.
+/// Returns the default waiting state of a container that has not started.
 fn beginning(pod: &Pod) -> ContainerState {
     waiting(if spec::init(pod).is_empty() { "ContainerCreating" } else { "PodInitializing" }, "")
 }

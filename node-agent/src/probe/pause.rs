@@ -7,11 +7,12 @@ use tokio::time::Instant;
 
 use crate::limits;
 
-/// The pods whose probes are suspended, by UID, with the time of the thaw once it has happened.
+/// Pods with suspended probes, by UID. The value is the time the pod was thawed, or `None` while it is
+/// frozen.
 #[derive(Clone, Debug, Default)]
 pub struct Pauses(Arc<Mutex<BTreeMap<String, Option<Instant>>>>);
 
-/// Suspends the probes of a pod until shortly after it is dropped.
+/// A guard that suspends a pod's probes. They resume shortly after the guard is dropped.
 pub(crate) struct Pause(Pauses, String);
 
 impl Pauses {
@@ -29,7 +30,7 @@ impl Pauses {
 
 impl Drop for Pause {
     fn drop(&mut self) {
-        // Also forgets earlier pauses, on a node without probes.
+        // `contains` also prunes expired pauses, which would otherwise accumulate on a node without probes.
         if self.0.contains(&self.1) {
             self.0.0.lock().insert(self.1.clone(), Some(Instant::now()));
         }

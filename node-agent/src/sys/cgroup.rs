@@ -1,4 +1,5 @@
-//! The cgroups above those of pods. The runtime makes and removes them, but CRI has no call that sets their limits.
+//! Sets limits on the pods' parent cgroups. The runtime creates and removes them, but CRI cannot set their
+//! limits.
 
 use std::{
     fs, io,
@@ -8,23 +9,23 @@ use std::{
 /// Where cgroups are mounted.
 pub const MOUNT: &str = "/sys/fs/cgroup";
 
-/// What a cgroup gets.
+/// The resource limits of a cgroup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Its share of the CPUs, as cgroup v1 counts: 1024 for each.
+    /// CPU shares in cgroup v1 units (1024 per CPU).
     pub cpu_shares: i64,
-    /// Its memory limit; `None` leaves that alone.
+    /// The memory limit. `None` leaves it unchanged.
     pub memory_bytes: Option<u64>,
 }
 
-/// The directory of a cgroup for a controller, and whether that is of version 2.
+/// Returns a cgroup's directory for a controller, and whether the hierarchy is cgroup v2.
 pub(super) fn directory(mount: &Path, controller: &str, group: &str) -> (PathBuf, bool) {
     let is_v2 = mount.join("cgroup.controllers").exists();
     let tree = if is_v2 { mount.to_owned() } else { mount.join(controller) };
     (tree.join(group.trim_start_matches('/')), is_v2)
 }
 
-/// Sets the limits of a cgroup. That it does not exist, or lacks a controller, is success.
+/// Sets a cgroup's limits. Ignores a missing cgroup or controller.
 pub fn limit(mount: &Path, group: &str, limits: Limits) -> io::Result<()> {
     let write = |controller: &str, v1: (&str, String), v2: (&str, String)| {
         let (directory, is_v2) = directory(mount, controller, group);
@@ -32,14 +33,14 @@ pub fn limit(mount: &Path, group: &str, limits: Limits) -> io::Result<()> {
         let path = directory.join(file);
         if path.exists() { fs::write(path, value) } else { Ok(()) }
     };
-    // The conversion of the kubelet, and of our runtime for the pods beside these cgroups.
+    // Convert shares to weight as the kubelet does, and as the built-in runtime does for sibling pod cgroups.
     let weight = 1 + (limits.cpu_shares - 2) * 9_999 / 262_142;
     write("cpu", ("cpu.shares", limits.cpu_shares.to_string()), ("cpu.weight", weight.to_string()))?;
     let Some(bytes) = limits.memory_bytes else { return Ok(()) };
     write("memory", ("memory.limit_in_bytes", bytes.to_string()), ("memory.max", bytes.to_string()))
 }
 
-/// The memory of a cgroup that is not page cache, in bytes.
+/// Returns a cgroup's memory usage in bytes, excluding page cache.
 pub fn unreclaimable_bytes(mount: &Path, group: &str) -> Option<u64> {
     let (directory, is_v2) = directory(mount, "memory", group);
     let (usage, prefix) = if is_v2 { ("memory.current", "") } else { ("memory.usage_in_bytes", "total_") };

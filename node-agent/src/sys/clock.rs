@@ -1,4 +1,4 @@
-//! Where the time comes from. The only place that asks for it.
+//! The agent's source of wall-clock time.
 
 use jiff::Timestamp;
 use tokio::time::Instant;
@@ -6,16 +6,16 @@ use tokio::time::Instant;
 /// A source of wall-clock time.
 #[derive(Clone, Debug)]
 pub enum Clock {
-    /// The machine's.
+    /// The system clock.
     System,
-    /// Follows tokio's clock from a starting point, so that paused time carries it along.
+    /// Advances with tokio's clock, so it works with paused time.
     Tokio {
         /// The wall-clock time at `start`.
         base: Timestamp,
         /// The instant that corresponds to `base`.
         start: Instant,
     },
-    /// Another clock, set back by what a test says.
+    /// Another clock minus an offset that a test controls.
     #[cfg(test)]
     SetBack(Box<Clock>, std::sync::Arc<parking_lot::Mutex<std::time::Duration>>),
 }
@@ -26,12 +26,12 @@ impl Clock {
         Self::Tokio { base: Timestamp::now(), start: Instant::now() }
     }
 
-    /// A clock that nobody can set, for measuring how long something lasts. Its times are not for showing.
+    /// Returns a monotonic clock for measuring durations. Do not display its timestamps.
     pub fn monotonic(&self) -> Self {
         Self::Tokio { base: self.now(), start: Instant::now() }
     }
 
-    /// The time.
+    /// Returns the current time.
     pub fn now(&self) -> Timestamp {
         match self {
             Self::System => Timestamp::now(),
@@ -41,13 +41,13 @@ impl Clock {
         }
     }
 
-    /// Sleeps until a time; returns at once if it has passed.
+    /// Sleeps until `at`. Returns immediately if `at` is in the past.
     pub async fn sleep_until(&self, at: Timestamp) {
         tokio::time::sleep(remaining(self.now(), at)).await;
     }
 }
 
-/// How long from `now` to `at`; zero if it has passed.
+/// Returns the duration from `now` to `at`, or zero if `at` is in the past.
 pub fn remaining(now: Timestamp, at: Timestamp) -> std::time::Duration {
     std::time::Duration::try_from(at.duration_since(now)).unwrap_or_default()
 }
@@ -57,7 +57,7 @@ pub fn after(at: Timestamp, delay: std::time::Duration) -> Timestamp {
     at.saturating_add(delay).unwrap_or(Timestamp::MAX)
 }
 
-/// A CRI time (nanoseconds since the epoch; 0 for never).
+/// Converts a CRI timestamp in nanoseconds since the epoch. Returns `None` for 0, which means unset.
 pub fn from_nanos(nanos: i64) -> Option<Timestamp> {
     if nanos <= 0 { None } else { Timestamp::from_nanosecond(i128::from(nanos)).ok() }
 }

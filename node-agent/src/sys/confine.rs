@@ -1,7 +1,8 @@
 //! Runs a trusted program on an untrusted directory.
 //!
-//! Such programs open files by path, so a pod could replace a directory with a symbolic link after it was listed. The program therefore
-//! gets its own mount namespace, with the directory on a mount where the kernel follows no links and opens no devices.
+//! The program opens files by path, so a pod could replace a directory with a symlink after the program lists
+//! it. To prevent this, the program runs in its own mount namespace, with the directory mounted `nosymfollow`
+//! and `nodev`.
 
 use std::{ffi::CString, fs, io, os::unix::ffi::OsStrExt as _, path::Path};
 
@@ -21,8 +22,8 @@ pub(crate) const DATA: &str = "data";
 const MS_NOSYMFOLLOW: MsFlags = MsFlags::from_bits_retain(0x100);
 const ST_NOSYMFOLLOW: u64 = 0x2000;
 
-/// A command that sees `directory` as [`DATA`] and dies with this process. Its temporary files are in a private tmpfs at `scratch`, so
-/// they need no disk space and leave nothing behind.
+/// Builds a command that sees `directory` at [`DATA`] and is killed when this process exits. Temporary files
+/// go to a private tmpfs at `scratch`, so they need no disk space or cleanup.
 pub(crate) fn command(
     binary: &Path,
     scratch: &Path,

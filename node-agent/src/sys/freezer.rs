@@ -11,23 +11,23 @@ use tokio::process::{Child, Command};
 
 use super::cgroup;
 
-/// Thaws the cgroups when its standard input closes or its time is up, that is, when the agent was killed or is stuck.
+/// A script that thaws the cgroups if the agent is killed (stdin closes) or hangs (the timeout expires).
 const WATCHDOG: &str =
     r#"trap '' HUP INT TERM; timeout -s KILL "$0" cat; for file; do echo "$THAWED" >"$file"; done"#;
 
-/// Frozen cgroups. Dropping this thaws them.
+/// A guard that thaws the frozen cgroups when dropped.
 pub(crate) struct Freeze {
     files: Vec<PathBuf>,
     thawed: &'static str,
     _watchdog: Child,
 }
 
-/// The interface of one cgroup version.
+/// The freezer control files and values for one cgroup version.
 struct Freezer {
     control: &'static str,
     frozen: &'static str,
     thawed: &'static str,
-    /// A file, and the text in it once all processes have stopped.
+    /// The file and text that confirm all processes are frozen.
     confirmation: (&'static str, &'static str),
 }
 
@@ -45,7 +45,8 @@ const V2: Freezer = Freezer {
 };
 
 impl Freeze {
-    /// Freezes those of the cgroups that exist, for little more than `limit`. The caller bounds the wait for their processes to stop.
+    /// Freezes the existing cgroups among `groups`. A watchdog thaws them shortly after `limit`. The caller
+    /// must apply a timeout to this call.
     pub(crate) async fn begin(mount: &Path, groups: &[String], limit: Duration) -> io::Result<Self> {
         let (_, freezer) = locate(mount, "");
         let mut files: Vec<PathBuf> =
@@ -66,7 +67,7 @@ impl Freeze {
         let (state, confirmed) = freezer.confirmation;
         for file in &freeze.files {
             loop {
-                // Version 1 can miss a process that is forking, until it is asked again.
+                // Repeat the write, because cgroup v1 can miss a process that is forking.
                 fs::write(file, freezer.frozen)?;
                 if fs::read_to_string(file.with_file_name(state))?.contains(confirmed) {
                     break;
@@ -91,7 +92,7 @@ impl Drop for Freeze {
 pub(crate) fn thaw_children(mount: &Path, group: &str) {
     let (directory, freezer) = locate(mount, group);
     for child in fs::read_dir(directory).into_iter().flatten().flatten() {
-        // Most entries are files.
+        // Ignore errors: most entries are control files, not child cgroups.
         let _ = fs::write(child.path().join(freezer.control), freezer.thawed);
     }
 }
@@ -110,7 +111,7 @@ mod tests {
         if !rustix::process::geteuid().is_root() {
             return test_support::skip("root");
         }
-        // A machine with version 1 may have version 2 as well.
+        // A cgroup v1 machine may also mount v2.
         for mount in
             [cgroup::MOUNT, "/sys/fs/cgroup/unified"].map(Path::new).into_iter().filter(|at| at.exists())
         {

@@ -1,5 +1,5 @@
-//! Kernel calls of volumes and cgroups: mounts, owners and limits. Plain file operations need no trait; tests do them in a
-//! temporary directory.
+//! Privileged operations for volumes and cgroups: mounts, ownership and limits. Plain file operations are not
+//! abstracted, because tests run them in a temporary directory.
 
 use std::{
     fs, io,
@@ -18,19 +18,19 @@ use rustix::{
 
 use super::cgroup;
 
-/// A file system in memory, as it is from its first moment on.
+/// The mount options of a tmpfs.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Tmpfs {
-    /// What it takes at most; 0 for the kernel's default, which is half of the memory.
+    /// Maximum size in bytes. 0 selects the kernel's default, half of the memory.
     pub size_bytes: u64,
-    /// Permissions of its top directory.
+    /// Permissions of the root directory.
     pub mode: u32,
-    /// The group that its top directory belongs to; root's if nobody says.
+    /// Group of the root directory. Defaults to root.
     pub group: Option<u32>,
 }
 
 impl Tmpfs {
-    /// As `mount` takes them.
+    /// Formats the options for `mount`.
     fn options(self) -> String {
         let mut options = format!("mode={:o}", self.mode);
         if self.size_bytes > 0 {
@@ -43,15 +43,15 @@ impl Tmpfs {
     }
 }
 
-/// What pods ask of the kernel beyond files.
+/// The privileged kernel operations that pods need.
 pub trait Kernel: Send + Sync + 'static {
     /// Mounts a tmpfs.
     fn mount_tmpfs(&self, path: &Path, tmpfs: Tmpfs) -> io::Result<()>;
-    /// Mounts a file system of huge pages of one size, which everybody may write to.
+    /// Mounts a world-writable hugetlbfs with the given page size.
     fn mount_hugetlbfs(&self, path: &Path, page_bytes: u64) -> io::Result<()>;
-    /// Mounts a directory of an NFS server, named as `server:/path`.
+    /// Mounts an NFS export given as `server:/path`.
     fn mount_nfs(&self, share: &str, options: &[String], path: &Path) -> io::Result<()>;
-    /// Mounts the file system of a block device, and makes one first if the device is blank.
+    /// Mounts a block device, formatting it first if it is blank.
     fn mount_disk(
         &self,
         device: &Path,
@@ -59,15 +59,16 @@ pub trait Kernel: Send + Sync + 'static {
         options: &[String],
         path: &Path,
     ) -> io::Result<()>;
-    /// Shows what is open also at a path, without what is mounted below it: to unmount that here would unmount it there.
+    /// Bind-mounts an open file or directory at `path`. The mount is not recursive, because unmounting its
+    /// submounts later would also unmount them at the source.
     fn bind(&self, open: BorrowedFd<'_>, path: &Path) -> io::Result<()>;
-    /// Unmounts, lazily if it is busy.
+    /// Unmounts `path`, falling back to a lazy unmount if it is busy.
     fn unmount(&self, path: &Path) -> io::Result<()>;
-    /// Whether something is mounted exactly here.
+    /// Whether `path` is a mount point.
     fn is_mount_point(&self, path: &Path) -> io::Result<bool>;
-    /// Gives a path and all below it to a group, with upstream's modes for fsGroup.
+    /// Recursively applies `fsGroup` ownership, with upstream's modes.
     fn own_by_group(&self, path: &Path, group: u32, read_only: bool) -> io::Result<()>;
-    /// Lets a directory hold this much, where the file system can do that. Whether it can.
+    /// Sets a directory's quota. Returns false if a quota cannot be applied.
     fn limit(&self, directory: &Path, bytes: u64) -> io::Result<bool>;
     /// Mount points at or below a path, deepest first.
     fn mounts_below(&self, path: &Path) -> io::Result<Vec<PathBuf>>;
@@ -75,7 +76,7 @@ pub trait Kernel: Send + Sync + 'static {
     fn limit_cgroup(&self, group: &str, limits: cgroup::Limits) -> io::Result<()>;
 }
 
-/// The real one.
+/// The [`Kernel`] implementation that makes real system calls.
 #[derive(Debug, Default)]
 pub struct Linux;
 
@@ -122,12 +123,12 @@ impl Kernel for Linux {
     }
 
     fn is_mount_point(&self, path: &Path) -> io::Result<bool> {
-        // Not by the device: what is bound may be of the same.
+        // Comparing device numbers would miss bind mounts from the same filesystem.
         match statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::empty()) {
             Ok(found) if found.stx_attributes_mask.contains(StatxAttributes::MOUNT_ROOT) => {
                 Ok(found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
             }
-            // A kernel before 5.8.
+            // Fall back to the mount table before Linux 5.8.
             Ok(_) | Err(Errno::NOSYS) => Ok(self.mounts_below(path)?.iter().any(|point| point == path)),
             Err(Errno::NOENT) => Ok(false),
             Err(error) => Err(error.into()),
@@ -143,7 +144,7 @@ impl Kernel for Linux {
     }
 
     fn mounts_below(&self, path: &Path) -> io::Result<Vec<PathBuf>> {
-        // Mounts are known by their real places.
+        // The mount table contains canonical paths.
         let path = &path.canonicalize().unwrap_or_else(|_| path.to_owned());
         let table = fs::read("/proc/self/mountinfo")?;
         let lines = table.split(|byte| *byte == b'\n');
@@ -158,7 +159,8 @@ impl Kernel for Linux {
     }
 }
 
-/// The fifth field of a mountinfo line, with its octal escapes undone. Names of directories need not be text.
+/// Returns the mount point (fifth field) of a mountinfo line, with octal escapes decoded. Paths need not be
+/// UTF-8.
 fn mount_point(line: &[u8]) -> Option<PathBuf> {
     let mut rest = line.split(|byte| *byte == b' ').nth(4)?;
     let mut name = Vec::with_capacity(rest.len());
@@ -178,11 +180,11 @@ fn mount_point(line: &[u8]) -> Option<PathBuf> {
     Some(std::ffi::OsString::from_vec(name).into())
 }
 
-/// Remembers mounts instead of making them.
+/// A [`Kernel`] that records operations instead of performing them.
 #[derive(Debug, Default)]
 pub struct Fake {
     mounts: parking_lot::Mutex<std::collections::BTreeSet<PathBuf>>,
-    /// What directories may hold.
+    /// Directory quotas, in bytes.
     pub limits: parking_lot::Mutex<std::collections::BTreeMap<PathBuf, u64>>,
     /// The limits of cgroups.
     pub cgroups: parking_lot::Mutex<std::collections::BTreeMap<String, cgroup::Limits>>,

@@ -1,5 +1,5 @@
-//! Everything the agent takes from the machine: the clock, mounts, facts about the node. Each is behind a
-//! trait or a value with a fake, so that decisions are tested without root.
+//! Operating system interfaces: the clock, mounts and machine information. Each can be faked, so that
+//! decisions are testable without root.
 
 pub mod authority;
 pub mod cgroup;

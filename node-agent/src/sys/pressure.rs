@@ -1,8 +1,8 @@
 //! Node pressure.
 //!
-//! What a node can have too little of.
+//! The conditions that report a shortage of memory, disk space or process IDs.
 
-/// Conditions of a node.
+/// A node pressure condition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Pressure {
     /// `MemoryPressure`.
@@ -14,7 +14,7 @@ pub enum Pressure {
 }
 
 impl Pressure {
-    /// As the API spells it.
+    /// Returns the Node condition type.
     pub fn condition(self) -> &'static str {
         match self {
             Self::Memory => "MemoryPressure",

@@ -23,10 +23,11 @@ use rustix::{
 
 use super::tree;
 
-/// The smallest run of zeros that becomes a hole.
+/// The minimum run of zero bytes that is converted to a sparse file hole.
 const HOLE_BYTES: usize = 64 * 1024;
 
-/// Writes back the file system of a directory. Unlike `fsync`, this hides no write error from a file's owner.
+/// Syncs the filesystem that contains `path`. Unlike `fsync`, this does not consume write errors that the
+/// application writing a file needs to see.
 pub(crate) fn sync(path: &Path) -> io::Result<()> {
     Ok(syncfs(File::open(path)?)?)
 }
@@ -48,14 +49,14 @@ pub(crate) fn has_reflinks(path: &Path) -> bool {
     attempt().is_ok()
 }
 
-/// Updates the change time of the files that were modified at or after `since`, by setting their access time.
+/// Bumps the ctime of files modified at or after `since` by setting their atime.
 pub(crate) fn touch_modified(path: &Path, since: Timestamp) -> io::Result<()> {
     let special = |tv_nsec| Timespec { tv_sec: 0, tv_nsec };
     let times = Timestamps { last_access: special(UTIME_NOW), last_modification: special(UTIME_OMIT) };
     visit(path, |at, name, found| {
         if is_file(found) && time(found.stx_mtime) >= since {
             match utimensat(at, name, &times, AtFlags::SYMLINK_NOFOLLOW) {
-                // An immutable or append-only file cannot be overwritten either.
+                // Skipping an immutable or append-only file is safe, because it cannot be overwritten.
                 Err(Errno::NOENT | Errno::PERM) => {}
                 outcome => outcome?,
             }
@@ -73,7 +74,7 @@ pub(crate) fn mark_modified(root: &Path, file: &str) -> io::Result<()> {
     }
 }
 
-/// Whether `test` holds for the modification time and change time of the directory or of any entry below it.
+/// Whether `test(mtime, ctime)` is true for the directory or any entry under it.
 pub(crate) fn any(path: &Path, test: impl Fn(Timestamp, Timestamp) -> bool) -> io::Result<bool> {
     let mut is_found = false;
     visit(path, |_, _, found| {
@@ -83,7 +84,7 @@ pub(crate) fn any(path: &Path, test: impl Fn(Timestamp, Timestamp) -> bool) -> i
     Ok(is_found)
 }
 
-/// Leaves each file with only one of its names.
+/// Removes all but one hard link of each file.
 pub(crate) fn remove_hard_links(path: &Path) -> io::Result<()> {
     visit(path, |at, name, found| {
         if is_file(found) && found.stx_nlink > 1 {
@@ -93,17 +94,17 @@ pub(crate) fn remove_hard_links(path: &Path) -> io::Result<()> {
     })
 }
 
-/// Empties a directory, which keeps its quota project.
+/// Removes a directory's contents but keeps the directory, preserving its quota project.
 pub(crate) fn clear(path: &Path) -> io::Result<()> {
     fs::read_dir(path)?.try_for_each(|entry| tree::remove(&entry?.path()))
 }
 
-/// Turns runs of zeros into holes, in a directory that is not in use.
+/// Makes files sparse by deallocating runs of zeros. The directory must not be in use.
 pub(crate) fn punch_holes(path: &Path) -> io::Result<()> {
     let (zeros, mut block) = (vec![0_u8; HOLE_BYTES], vec![0_u8; HOLE_BYTES]);
     let length = HOLE_BYTES as u64;
     visit(path, |at, name, found| {
-        // A write would remove the capabilities of an executable.
+        // Skip executables, because writing to them would clear their file capabilities.
         if !is_file(found) || found.stx_size < length || found.stx_mode & 0o111 != 0 {
             return Ok(());
         }

@@ -1,7 +1,9 @@
-//! Bind-mounts local volumes at the kubelet's path, `volumes/kubernetes.io~local-volume/<PersistentVolume name>`.
+//! Bind-mounts local volumes at the kubelet's path,
+//! `volumes/kubernetes.io~local-volume/<PersistentVolume name>`.
 //!
-//! Backup tools such as Velero look there. Containers use the claim's own entry, so they do not depend on this mount.
-//! [`super::tear_down`] unmounts it, and [`crate::sys::tree::remove`] never crosses a mount (invariant D1).
+//! Backup tools such as Velero expect volumes at that path. Containers use the claim's entry in the pod
+//! directory, so they do not depend on this mount. [`super::tear_down`] unmounts it, and
+//! [`crate::sys::tree::remove`] never crosses a mount point (invariant D1).
 
 use std::{
     fs, io,
@@ -14,16 +16,19 @@ use tracing::warn;
 use super::ignore_missing;
 use crate::sys::Kernel;
 
-/// Stores the PersistentVolume's name beside the claim's entry `at`, so the mount can be restored after a reboot without the API.
+/// Records the PersistentVolume name next to the claim's path `at`, so that the mount can be restored after a
+/// reboot without the API server.
 pub(super) fn record(at: &Path, name: &Path) -> io::Result<()> {
     at.parent().map_or(Ok(()), fs::create_dir_all)?;
     ignore_missing(fs::remove_file(record_path(at)))?;
     symlink(name, record_path(at))
 }
 
-/// Restores the mount for a claim that is already set up. `ours` holds the volumes that the agent provisions.
+/// Restores the mount for a claim that is already set up. `ours` is the directory of agent-provisioned
+/// volumes.
 pub(super) fn restore(kernel: &dyn Kernel, at: &Path, ours: &Path) {
-    // Pods of an earlier version have no record, but these directories are named after their volumes.
+    // Pods started by an older agent have no record, but a provisioned volume's name can be taken from its
+    // directory.
     let provisioned = fs::read_link(at).ok().filter(|target| target.parent() == Some(ours));
     match provisioned {
         Some(target) => mount_as(kernel, at, &target),
@@ -31,7 +36,8 @@ pub(super) fn restore(kernel: &dyn Kernel, at: &Path, ours: &Path) {
     }
 }
 
-/// Mounts the claim's entry `at` if it has a record. Idempotent. A failure is logged and does not stop the pod.
+/// Bind-mounts the claim's path `at` if its PersistentVolume name was recorded. Idempotent. Failures are
+/// logged and do not stop the pod.
 pub(super) fn mount(kernel: &dyn Kernel, at: &Path) {
     if let Ok(name) = fs::read_link(record_path(at)) {
         mount_as(kernel, at, &name);
@@ -43,7 +49,7 @@ fn mount_as(kernel: &dyn Kernel, at: &Path, name: &Path) {
     let point = volumes.join("kubernetes.io~local-volume").join(name);
     if let Err(error) = bind(kernel, at, &point) {
         warn!(path = %point.display(), %error, "cannot mount a local volume for backup tools");
-        // A backup of the empty mount point would appear to succeed.
+        // Remove the empty mount point, because a backup of it would appear to succeed.
         let _ = fs::remove_dir(&point);
     }
 }
@@ -57,7 +63,8 @@ fn bind(kernel: &dyn Kernel, at: &Path, point: &Path) -> io::Result<()> {
     kernel.bind(source.as_fd(), point)
 }
 
-/// The name of a pod's volume cannot contain a dot, and that of a PersistentVolume cannot contain a tilde.
+/// Returns the record's path. It cannot collide with a volume: pod volume names cannot contain a dot, and
+/// PersistentVolume names cannot contain a tilde.
 fn record_path(at: &Path) -> PathBuf {
     at.with_extension("pv~name")
 }
@@ -74,7 +81,7 @@ mod tests {
         if !rustix::process::geteuid().is_root() {
             return test_support::skip("root");
         }
-        // The second pod was started by an earlier version.
+        // The second case simulates a pod started by an older agent.
         for (source, has_record) in [("disk", true), ("volumes/pv", false)] {
             let dir = tempfile::tempdir().unwrap();
             let [pod, ours, data] = ["pod", "volumes", source].map(|name| dir.path().join(name));

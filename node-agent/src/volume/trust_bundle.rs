@@ -1,4 +1,4 @@
-//! The file of a `clusterTrustBundle` source. Pure.
+//! Generates the file for a `clusterTrustBundle` source. Performs no I/O.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -7,8 +7,8 @@ use k8s_openapi::api::{certificates::v1::ClusterTrustBundle, core::v1::ClusterTr
 use super::Error;
 use crate::{budget::Budget, env};
 
-/// Each certificate of the selected bundles once, in an order that does not depend on theirs. `bundles` are those with the source's name
-/// or signer. A signer without a label selector selects none.
+/// Returns the sorted, deduplicated certificates of the selected bundles. `bundles` are those that match the
+/// source's name or signer. A signer without a label selector selects none.
 pub(super) fn file(
     source: &ClusterTrustBundleProjection,
     bundles: &[Arc<ClusterTrustBundle>],

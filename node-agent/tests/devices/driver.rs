@@ -1,4 +1,4 @@
-//! A small DRA driver. To prepare a claim it writes a CDI spec file, as real ones do.
+//! A minimal DRA driver. Like real drivers, it prepares a claim by writing a CDI spec file.
 
 use std::{
     fs,
@@ -26,12 +26,12 @@ pub const NAME: &str = "dra.example.com";
 #[derive(Clone)]
 pub struct Driver {
     cdi: PathBuf,
-    /// What it answers when it is to unprepare; empty if it does.
+    /// The error to return from `NodeUnprepareResources`. Empty means success.
     pub refusal: Arc<Mutex<String>>,
 }
 
 impl Driver {
-    /// Serves at a socket in the agent's registry of plugins.
+    /// Serves on a socket in the agent's plugin registration directory.
     pub fn start(registry: &Path, cdi: PathBuf) -> Self {
         fs::create_dir_all(&cdi).unwrap();
         let driver = Self { cdi, refusal: Arc::default() };

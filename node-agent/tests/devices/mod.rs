@@ -1,4 +1,4 @@
-//! Real containers that get devices: of a device plugin, and of a DRA driver.
+//! Tests of device plugins and DRA drivers with real containers.
 
 mod driver;
 mod plugin;
@@ -31,7 +31,8 @@ pub async fn a_plugin_gives_each_device_to_one_pod(stage: &mut Stage) {
     assert_eq!(*plugin.calls.lock(), ["allocate c", "reset c"]);
     assert_eq!(resources_of(stage, "first").await.devices[0].device_ids, ["c"]);
 
-    // A new agent knows who has which device before the plugin is back, and lets a new pod wait for that.
+    // A restarted agent restores device assignments before the plugin reconnects, and new pods wait for the
+    // plugin.
     stage.stop_agent().await;
     drop(running);
     stage.start_agent();
@@ -90,7 +91,8 @@ pub async fn a_claim_is_prepared_for_as_long_as_pods_use_it(stage: &mut Stage) {
     let claimed = resources_of(stage, "two").await.dynamic_resources.remove(0);
     assert_eq!((&*claimed.claim_name, &*claimed.claim_resources[0].device_name), ("gpu", "gpu-0"));
 
-    // A new agent knows that the other pod still uses the claim, and unprepares it without the API.
+    // A restarted agent knows that the other pod still uses the claim, and can unprepare it after the object
+    // is deleted.
     stage.stop_agent().await;
     stage.client.delete::<ResourceClaim>("default", "gpu", &Deletion::default()).await.unwrap();
     stage.start_agent();
@@ -128,7 +130,7 @@ pub async fn remove(stage: &Stage, pods: &[&str]) {
     }
 }
 
-/// What the pod resources API says of the container of a pod.
+/// Queries the pod resources API for a pod's container.
 pub async fn resources_of(stage: &Stage, pod: &str) -> v1::ContainerResources {
     let mut client =
         PodResourcesListerClient::new(socket::channel(&stage.path("agent/pod-resources/kubelet.sock")));

@@ -1,7 +1,8 @@
-//! The archive of `kontiki doctor --bundle`.
+//! The support bundle that `kontiki doctor --bundle` writes.
 //!
-//! It has only what is listed here: no file of a data directory, no environment, no command lines, and of the API's objects only a summary
-//! of the Nodes. Since a log may quote anything, every text is also cleared of this machine's credentials and of what looks like one.
+//! The bundle contains only the items listed here. It excludes data directory files, environment variables,
+//! command lines, and all API objects except a summary of the Nodes. Because logs can contain anything, this
+//! machine's credentials and strings that look like credentials are redacted from every file.
 
 use std::{fs, io, path::Path};
 
@@ -14,7 +15,7 @@ use serde_json::Value;
 use super::{Report, Subject, network, probe};
 use crate::config::Config;
 
-/// The commands whose output is taken, by the name of the file.
+/// The file names in the bundle, and the commands whose output they contain.
 const COMMANDS: [(&str, &[&str]); 10] = [
     ("journal.txt", &["journalctl", "--no-pager", "--unit=kontiki", "--lines=5000", "--output=short-iso"]),
     (
@@ -36,7 +37,7 @@ const COMMANDS: [(&str, &[&str]); 10] = [
     ("nftables.txt", &["nft", "--terse", "list", "ruleset"]),
 ];
 
-/// What looks like a credential. The first group, if there is one, stays.
+/// Patterns that match likely credentials. The first capture group, if any, is not redacted.
 const PATTERNS: [&str; 7] = [
     r"(?s)-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(?:-----END [A-Z ]*-----|\z)",
     r#"(?i)((?:token|password|passwd|secret|credentials?|authorization|auth|key|key_id)\\?"?[ \t]*[:=][ \t]*).+"#,
@@ -47,14 +48,14 @@ const PATTERNS: [&str; 7] = [
     r"eyJ[A-Za-z0-9_.-]{10,}",
     // A bootstrap token.
     r"[a-z0-9]{6}\.[a-z0-9]{16}",
-    // Keys in hexadecimal or base64. Container IDs look the same.
+    // Hex or base64 keys. This pattern also matches container IDs.
     r"[A-Za-z0-9+]{32,}",
 ];
 const REDACTED: &str = "[redacted]";
-/// A shorter value would be found in many words.
+/// Minimum length of a secret to redact. A shorter value would match many ordinary words.
 const SECRET_BYTES_MIN: usize = 4;
 
-/// Writes a `.tar.gz` that only its owner may read. Blocks.
+/// Writes the bundle as a `.tar.gz` that only its owner can read. Blocks the calling thread.
 pub fn write_bundle(report: &Report, file: &Path) -> Result<(), FileError> {
     let Subject { config, status, node, .. } = &*report.subject;
     let status = status.get().and_then(|status| status.as_ref().ok());
@@ -71,7 +72,7 @@ pub fn write_bundle(report: &Report, file: &Path) -> Result<(), FileError> {
     operations::files::export_private(file, &archive)
 }
 
-/// The credentials that this machine was given.
+/// Returns the credentials configured on this machine.
 fn secrets(config: &Config, registries: Option<&Path>) -> Vec<String> {
     let read = |file: &Path| fs::read_to_string(file).unwrap_or_default();
     let mut secrets: Vec<String> = config.text("token").into_iter().collect();
@@ -92,7 +93,7 @@ fn secrets(config: &Config, registries: Option<&Path>) -> Vec<String> {
 fn pack(texts: &[(&str, String)], mut secrets: Vec<String>) -> io::Result<Vec<u8>> {
     let patterns = PATTERNS.map(|pattern| Regex::new(pattern).expect("the patterns are valid"));
     secrets.retain(|secret| secret.len() >= SECRET_BYTES_MIN);
-    // One may be a part of another.
+    // Longest first, because one secret may be a substring of another.
     secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
     let replacement = format!("${{1}}{REDACTED}");
     let mut archive = tar::Builder::new(GzEncoder::new(Vec::new(), Compression::default()));

@@ -1,4 +1,4 @@
-//! A cluster from `kontiki up` as the subject of the checks. It has no configuration file, no unit and no journal.
+//! Runs the checks against a `kontiki up` cluster, which has no configuration file, systemd unit or journal.
 
 use std::path::{Path, PathBuf};
 
@@ -21,7 +21,7 @@ impl Local {
     pub(super) fn subject(data_dir: &Path) -> Result<Subject, Error> {
         let layout = Layout::new(data_dir);
         let cluster = layout.read()?;
-        // The checks look for the disk and the keys in these directories.
+        // The disk and key checks use these directories.
         let mut config = Config::default();
         for key in ["data-dir", "agent-data-dir"] {
             config.set(key, layout.root().display().to_string());
@@ -46,7 +46,7 @@ impl Local {
         )
     }
 
-    /// Replaces the systemd commands in a remedy.
+    /// Replaces the systemd commands in a finding's suggested fix with their local cluster equivalents.
     pub(super) fn adapt(&self, finding: &mut Finding) {
         let logs = format!("tail -n 20 {}/*/*/log", self.layout.root().display());
         let restart = format!("{} && {}", self.command("down"), self.command("up"));

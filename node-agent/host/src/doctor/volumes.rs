@@ -1,4 +1,4 @@
-//! The checks of local persistent volumes.
+//! Checks for local persistent volumes.
 
 use client::local_volumes::CREATED_ON;
 use node_agent::backup::Version;
@@ -9,7 +9,7 @@ use crate::{
     volumes::{self, State},
 };
 
-/// A server reports on all nodes, a node on itself.
+/// Reports volumes whose data is missing. A server reports on all nodes, and a node only on itself.
 pub(super) fn missing(subject: &Subject) -> Result<Verdict, Skip> {
     subject.api()?;
     let status = subject.status()?;
@@ -52,7 +52,7 @@ pub(super) fn trash(subject: &Subject) -> Result<Verdict, Skip> {
     ))
 }
 
-/// Nodes run restic for backups and moves, and servers to prune repositories.
+/// Checks restic, which nodes need for volume backups and moves, and servers need for pruning repositories.
 pub(super) fn restic(subject: &Subject) -> Result<Verdict, Skip> {
     let has_volumes = |node: &kontiki::agent::Options| {
         volumes::of_agent(&node.data_dir).list().is_ok_and(|all| !all.is_empty())

@@ -10,10 +10,10 @@ use operations::files;
 
 use super::Error;
 
-/// Returns the directory of the scripts, which pass `options` to `kontiki envtest`.
+/// Writes wrapper scripts that pass `options` to `kontiki envtest`, and returns their directory.
 ///
-/// Its name depends on the scripts and on the version, so concurrent runs with different options do not interfere, and `go test`
-/// does not reuse results cached for another configuration.
+/// The directory name is derived from the scripts and the version, so concurrent runs with different options
+/// do not interfere, and `go test` does not reuse results cached for another configuration.
 pub(super) fn install(cache: Option<PathBuf>, options: &str) -> Result<PathBuf, Error> {
     let cache = files::resolve(&cache.or_else(default_cache).ok_or(Error::NoCacheDirectory)?);
     let kontiki = quote(&env::current_exe().map_err(files::failed("read", "/proc/self/exe"))?);

@@ -1,10 +1,11 @@
-//! Parses the command lines of etcd and kube-apiserver. Projects pass arbitrary upstream flags, so unknown ones are not errors.
+//! Parses the command lines of etcd and kube-apiserver. Projects pass arbitrary upstream flags, so unknown
+//! ones are not errors.
 
 use std::{collections::BTreeMap, str::FromStr};
 
 use super::Error;
 
-/// The values of each flag that has not been taken yet.
+/// The values of the flags that have not been consumed yet.
 pub(super) struct Flags(BTreeMap<String, Vec<String>>);
 
 impl Flags {
@@ -25,7 +26,7 @@ impl Flags {
         self.0.contains_key(name)
     }
 
-    /// The last value wins, and an empty one unsets the flag.
+    /// Consumes and parses a flag. The last value wins, and an empty value unsets the flag.
     pub(super) fn take<T: FromStr>(&mut self, name: &'static str) -> Result<Option<T>, Error> {
         let value = self.0.remove(name).and_then(|mut values| values.pop()).filter(|value| !value.is_empty());
         value.map(|value| value.parse().map_err(|_| Error::InvalidFlag(name, value))).transpose()

@@ -5,8 +5,8 @@
 //!           └─► $KUBEBUILDER_ASSETS/kube-apiserver  ──► kontiki envtest -- kube-apiserver FLAGS   an API server on that store
 //! ```
 //!
-//! envtest runs each binary with `--help` to discover optional flags, starts it, polls `/health` or `/healthz`, and finally sends
-//! SIGTERM. It generates the serving certificate and the client CA itself.
+//! envtest runs each binary with `--help` to discover optional flags, starts it, polls `/health` or
+//! `/healthz`, and finally sends SIGTERM. It generates the serving certificate and the client CA itself.
 
 mod assets;
 mod flags;
@@ -24,7 +24,7 @@ use operations::{files, pki::Pki};
 use self::flags::Flags;
 use crate::{ephemeral, program};
 
-/// Why the assets could not be written, or a server failed.
+/// An error from writing the envtest assets or running a server.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -37,7 +37,7 @@ pub enum Error {
     /// A required flag is absent.
     #[error("--{0} is required")]
     MissingFlag(&'static str),
-    /// A flag, given first, has a value that cannot be parsed.
+    /// A flag's value cannot be parsed. Contains the flag name and the value.
     #[error("invalid value for --{0}: {1:?}")]
     InvalidFlag(&'static str, String),
     /// A file could not be read or written.
@@ -56,8 +56,8 @@ pub enum Error {
 
 /// Print a directory for KUBEBUILDER_ASSETS, to run Go tests that use envtest.
 ///
-/// Use it as `KUBEBUILDER_ASSETS=$(kontiki envtest) go test ./...`. The directory holds replacements for etcd and kube-apiserver,
-/// which keep their state in memory and exit with the test process.
+/// Use it as `KUBEBUILDER_ASSETS=$(kontiki envtest) go test ./...`. The directory holds replacements for etcd
+/// and kube-apiserver, which keep their state in memory and exit with the test process.
 #[derive(clap::Args)]
 pub struct Envtest {
     /// Also run the built-in controllers and the scheduler
@@ -75,7 +75,8 @@ pub struct Envtest {
 }
 
 impl Envtest {
-    /// Writes the assets and prints their directory, or acts as one of them.
+    /// Writes the assets and prints their directory or, when invoked by an asset script, acts as etcd or
+    /// kube-apiserver.
     pub fn run(self) -> Result<(), Error> {
         let Some((binary, arguments)) = self.command.split_first() else {
             let controllers = if self.controllers { " --controllers" } else { "" };

@@ -1,4 +1,4 @@
-//! The protocol of `--fault-commands`: one command per line, each answered by one JSON object.
+//! The `--fault-commands` protocol: one command per line, and one JSON object in response to each.
 
 use std::io::{self, BufRead as _, Read as _};
 
@@ -6,10 +6,12 @@ use kontiki::testing::{self, Cluster};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
-/// Longest command in bytes; nine server names take under a hundred. A longer line is read as several commands.
+/// Maximum command length in bytes. Nine server names need less than 100. A longer line is read as several
+/// commands.
 const LINE_BYTES_MAX: u64 = 4096;
 
-/// The lines of standard input. A plain thread reads them, because a pending read of Tokio's would delay the exit.
+/// Streams lines from standard input. Uses an OS thread, because a pending Tokio stdin read would delay
+/// process exit.
 pub(super) fn read() -> mpsc::Receiver<String> {
     let (sender, lines) = mpsc::channel(1);
     std::thread::spawn(move || {

@@ -20,14 +20,15 @@ use tracing::warn;
 use super::Error;
 use crate::config::{Config, KUBECONFIG, Role};
 
-/// Its certificate is issued anew at this age, long before it expires.
+/// The client certificate is reissued at this age, long before it expires.
 const AGE_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
-/// How often it is looked at. A phase of a rotation of the CA takes eleven seconds where there are several servers.
+/// Interval between renewal checks. With multiple servers, a CA rotation phase takes eleven seconds.
 const CHECK: Duration = Duration::from_secs(5);
-/// Wait after it could not be written.
+/// Retry delay after a failed renewal.
 const RETRY: Duration = Duration::from_secs(600);
 
-/// Writes the kubeconfig, and links `~/.kube/config` to it unless the user has one. Returns the file, and the link if there is one.
+/// Writes the kubeconfig and symlinks `~/.kube/config` to it, unless that file already exists. Returns the
+/// paths of the kubeconfig and the symlink, if any.
 #[boxed]
 pub async fn write_kubeconfig(config: &Config) -> Result<Vec<PathBuf>, Error> {
     issue(config)?;
@@ -43,7 +44,8 @@ pub async fn write_kubeconfig(config: &Config) -> Result<Vec<PathBuf>, Error> {
     Ok(paths)
 }
 
-/// The link is a convenience: a home directory may be missing, or closed to root.
+/// Links the user's `~/.kube/config` to the kubeconfig. Best effort: the home directory may be missing or
+/// inaccessible to root.
 fn link_for(user: &User) -> Option<PathBuf> {
     let give = |path: &Path| lchown(path, Some(user.uid.as_raw()), Some(user.gid.as_raw()));
     let (dir, link) = (user.dir.join(".kube"), user.dir.join(".kube/config"));
@@ -52,7 +54,8 @@ fn link_for(user: &User) -> Option<PathBuf> {
     is_ours(&link).then_some(link)
 }
 
-/// Writes the kubeconfig if it is missing, keeps it from expiring, and follows rotations of the CA. Never returns.
+/// Recreates the kubeconfig if it is missing, and renews it before it expires and after a CA rotation. Never
+/// returns.
 #[boxed]
 pub async fn renew_kubeconfig(config: Config) {
     let modified = |path: &Path| fs::metadata(path).and_then(|file| file.modified()).ok();
@@ -80,7 +83,7 @@ fn is_stale(kubeconfig: &str, now: jiff::Timestamp) -> bool {
     })
 }
 
-/// Removes the links of root, of the user of sudo, and of the file's owner.
+/// Removes the `~/.kube/config` symlinks of root, the sudo user and the kubeconfig's owner.
 pub(super) fn remove_links() -> Result<(), Error> {
     use std::os::unix::fs::MetadataExt as _;
     let owner = fs::metadata(KUBECONFIG).ok().and_then(|file| by_id(file.uid()));
@@ -88,16 +91,17 @@ pub(super) fn remove_links() -> Result<(), Error> {
         let link = user.dir.join(".kube/config");
         if is_ours(&link) {
             crate::data_dir::remove(&link)?;
-            // Only if it is empty.
+            // Succeeds only if the directory is empty.
             let _ = fs::remove_dir(user.dir.join(".kube"));
         }
     }
     Ok(())
 }
 
-/// It names the loopback address, which stays right when the machine's changes.
+/// Writes a new kubeconfig. It uses the loopback address, which remains valid if the machine's address
+/// changes.
 pub(crate) fn issue(config: &Config) -> Result<(), Error> {
-    // The service and `kontiki rotate` may both write it.
+    // The service and `kontiki rotate` may write the file concurrently.
     let _lock =
         fs::File::open(Path::new(KUBECONFIG).with_file_name("")).and_then(|dir| dir.lock().map(|()| dir));
     let server = ("kontiki".to_owned(), format!("https://127.0.0.1:{}", config.api_port()));
@@ -110,7 +114,7 @@ fn is_ours(link: &Path) -> bool {
     fs::read_link(link).is_ok_and(|target| target == Path::new(KUBECONFIG))
 }
 
-/// Who has run sudo, or else root.
+/// Returns the user who invoked sudo, or root if there is none.
 fn user() -> Option<User> {
     by_id(std::env::var("SUDO_UID").ok().and_then(|id| id.parse().ok()).unwrap_or(0))
 }

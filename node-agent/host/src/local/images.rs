@@ -1,4 +1,5 @@
-//! Images of this machine's nodes. Archives are put into a directory where every agent finds them.
+//! Imports and lists images on this machine's nodes. Archives are copied to a directory from which all agents
+//! import.
 
 use std::{
     path::{Path, PathBuf},
@@ -14,34 +15,34 @@ use super::{
     state::{self, Layout},
 };
 
-/// Longest until every running agent has taken an archive.
+/// Timeout for all running agents to import an archive.
 const IMPORT_TIMEOUT: Duration = Duration::from_secs(120);
-/// How often the agents are asked meanwhile.
+/// Interval for polling the agents during an import.
 const POLL: Duration = Duration::from_millis(100);
 
-/// An image of a node.
+/// An image stored on a node.
 #[derive(Clone, Debug)]
 pub struct Image {
-    /// The node.
+    /// The node name.
     pub node: String,
-    /// Its names.
+    /// The image's tags.
     pub names: Vec<String>,
-    /// Its size.
+    /// The image size in bytes.
     pub bytes: u64,
 }
 
-/// The nodes of this machine.
+/// The nodes on this machine.
 pub struct Nodes {
-    /// The directory from which they import archives.
+    /// The directory from which the nodes import archives.
     archives: PathBuf,
-    /// The name and the data directory of each that runs.
+    /// The name and data directory of each running node.
     running: Vec<(String, PathBuf)>,
-    /// The same, including stopped nodes.
+    /// The name and data directory of every node, including stopped nodes.
     pub(crate) all: Vec<(String, PathBuf)>,
 }
 
 impl Nodes {
-    /// Those of a cluster that `up` started.
+    /// Returns the nodes of a `kontiki up` cluster.
     pub fn of_cluster(data_dir: &Path) -> Result<Self, Error> {
         let layout = Layout::new(data_dir);
         let agents = layout.read()?.agents;
@@ -52,7 +53,7 @@ impl Nodes {
         Ok(Self { archives: layout.images(), running, all })
     }
 
-    /// The one node of an installed machine.
+    /// Returns the single node of an installed machine.
     pub fn of_agent(name: String, data_dir: PathBuf, is_running: bool) -> Self {
         let archives = data_dir.join("images");
         let all = vec![(name, data_dir)];
@@ -60,7 +61,8 @@ impl Nodes {
     }
 }
 
-/// Gives an archive to every node, and waits until those that run have it. Answers the images' names.
+/// Makes an archive available to all nodes, and waits until the running nodes have imported it. Returns the
+/// image names.
 #[boxed]
 pub async fn import(nodes: &Nodes, file: &Path) -> Result<Vec<String>, Error> {
     let name = file.file_name().ok_or_else(|| Error::NoArchive(file.to_owned()))?;
@@ -87,7 +89,7 @@ pub async fn import(nodes: &Nodes, file: &Path) -> Result<Vec<String>, Error> {
     Ok(names)
 }
 
-/// Names of the images in an archive, which is thereby known to be a good one.
+/// Validates an archive by unpacking it, and returns the names of its images.
 fn names_in(scratch: &Path, file: &Path) -> Result<Vec<String>, Error> {
     let unpacked = runtime::image::Store::open(scratch.to_owned())
         .and_then(|store| runtime::image::archive::import(&store, file, None));
@@ -103,7 +105,7 @@ fn names_in(scratch: &Path, file: &Path) -> Result<Vec<String>, Error> {
     Ok(names)
 }
 
-/// The images of every running node.
+/// Lists the images on all running nodes.
 #[boxed]
 pub async fn list(nodes: &Nodes) -> Result<Vec<Image>, Error> {
     let mut all = Vec::new();

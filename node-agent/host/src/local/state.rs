@@ -12,25 +12,25 @@ use super::{
     plan::{self, Cluster},
 };
 
-/// Where things are.
+/// The paths within a local cluster's directory.
 #[derive(Clone, Debug)]
 pub struct Layout {
     root: PathBuf,
 }
 
 impl Layout {
-    /// The layout below a directory, which need not exist.
+    /// Creates the layout for a directory, which need not exist.
     pub fn new(root: &Path) -> Self {
-        // Processes are known by the name of their directory.
+        // Resolve the path, because processes are identified by their directory.
         Self { root: operations::files::resolve(root) }
     }
 
-    /// The directory itself.
+    /// The cluster's root directory.
     pub fn root(&self) -> &Path {
         &self.root
     }
 
-    /// What the cluster consists of.
+    /// The cluster definition file.
     pub fn cluster_file(&self) -> PathBuf {
         self.root.join("cluster.json")
     }
@@ -40,17 +40,17 @@ impl Layout {
         self.root.join("pki")
     }
 
-    /// For people.
+    /// The administrator's kubeconfig.
     pub fn kubeconfig(&self) -> PathBuf {
         self.root.join("kubeconfig")
     }
 
-    /// Archives every agent imports when it starts.
+    /// Returns the directory of image archives that every agent imports at startup.
     pub fn images(&self) -> PathBuf {
         self.root.join("images")
     }
 
-    /// Every agent's `registries.yaml`, or a link to it.
+    /// Returns the path of the `registries.yaml` shared by all agents, which may be a symlink.
     pub fn registries(&self) -> PathBuf {
         self.root.join("registries.yaml")
     }
@@ -70,12 +70,12 @@ impl Layout {
         self.root.join("simulated")
     }
 
-    /// Whether there is a cluster.
+    /// Whether the directory contains a cluster.
     pub fn exists(&self) -> bool {
         self.cluster_file().exists()
     }
 
-    /// Reads what the cluster consists of.
+    /// Reads the cluster definition.
     pub fn read(&self) -> Result<Cluster, Error> {
         let path = self.cluster_file();
         let text = match fs::read(&path) {
@@ -96,7 +96,7 @@ impl Layout {
         Ok(cluster)
     }
 
-    /// Writes what the cluster consists of.
+    /// Writes the cluster definition.
     pub fn write(&self, cluster: &Cluster) -> Result<(), Error> {
         Ok(operations::files::write_json(&self.cluster_file(), cluster)?)
     }

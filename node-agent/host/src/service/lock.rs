@@ -1,7 +1,7 @@
-//! One process for each role: it holds a POSIX lock on a file in the run directory.
+//! Ensures one process per role, using a POSIX lock on a file in the run directory.
 //!
-//! The kernel says which process holds such a lock, and children do not inherit it. The file's modification time is when the process
-//! started, and its text is the error that the process ended with.
+//! The kernel reports which process holds a POSIX lock, and child processes do not inherit it. The file's
+//! modification time is the process's start time, and its content is the error with which the process exited.
 
 use std::{
     fs::{self, File},
@@ -19,15 +19,16 @@ use rustix::{
 use super::{Error, RUN_DIR};
 use crate::config::Role;
 
-/// Longest wait for killed children, and how often they are looked at.
+/// The timeout and polling interval when waiting for killed children to exit.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 const KILL_POLL: Duration = Duration::from_millis(20);
 
-/// Held until it is dropped. The holder must not open the file again: closing any descriptor of it releases the lock.
+/// A process lock, released on drop. The holder must not reopen the file, because closing any of its
+/// descriptors releases the lock.
 pub struct Lock(File);
 
 impl Lock {
-    /// Fails if another process runs this subcommand.
+    /// Acquires the lock. Fails if another process is running this subcommand.
     pub fn take(subcommand: &str) -> Result<Self, Error> {
         operations::files::make_dir(Path::new(RUN_DIR))?;
         let path = path(subcommand);
@@ -39,24 +40,24 @@ impl Lock {
         Ok(Self(file))
     }
 
-    /// Leaves the cause of this process's end for [`last_error`].
+    /// Records why this process is exiting, for [`last_error`], and releases the lock.
     pub fn release_with_error(mut self, error: &str) {
-        // The log has it too.
+        // Best effort: the error is also logged.
         let _ = self.0.write_all(error.as_bytes());
     }
 }
 
-/// The process of a role, if one runs.
+/// Returns the PID of a role's process, if it is running.
 pub fn pid(role: Role) -> Option<u32> {
     u32::try_from(holder(role)?.as_raw_nonzero().get()).ok()
 }
 
-/// Why the last process of a role ended, until the next one starts.
+/// Returns the error with which a role's last process exited. It is cleared when the next process starts.
 pub fn last_error(role: Role) -> Option<String> {
     fs::read_to_string(path(role.as_str())).ok().filter(|text| !text.is_empty())
 }
 
-/// Forgets the errors of children that have ended, before a new start.
+/// Clears the recorded errors of exited children before a restart.
 pub(crate) fn forget_errors() {
     for role in Role::ALL.into_iter().filter(|role| pid(*role).is_none()) {
         // There is no file before the first start.
@@ -64,12 +65,12 @@ pub(crate) fn forget_errors() {
     }
 }
 
-/// Kills the children that a supervisor has left, and waits a moment for their end.
+/// Kills the children orphaned by a supervisor, and waits briefly for them to exit.
 pub(crate) fn kill_children() {
     let deadline = Instant::now() + KILL_TIMEOUT;
     for role in Role::ALL {
         while let Some(child) = holder(role).filter(|_| Instant::now() < deadline) {
-            // It may have ended just now.
+            // The process may have just exited.
             let _ = kill_process(child, Signal::KILL);
             std::thread::sleep(KILL_POLL);
         }
@@ -81,7 +82,7 @@ fn holder(role: Role) -> Option<Pid> {
     fcntl_getlk(&file, &Flock::from(FlockType::WriteLock)).ok()??.pid
 }
 
-/// When the last process of a subcommand started.
+/// Returns when a subcommand's most recent process started.
 pub(crate) fn started(subcommand: &str) -> Option<SystemTime> {
     fs::metadata(path(subcommand)).and_then(|file| file.modified()).ok()
 }

@@ -1,4 +1,4 @@
-//! The binary that `kontiki upgrade` was given.
+//! The binary passed to `kontiki upgrade`.
 
 use std::{
     fs::{self, File},
@@ -16,9 +16,9 @@ use super::{
 };
 use crate::service::BINARY;
 
-/// A checked copy of a new binary. It is deleted when dropped, unless it was published.
+/// A verified copy of a new binary. It is deleted on drop, unless it was published.
 pub struct Candidate {
-    /// The upgrade to it, without machines and backup.
+    /// The upgrade spec for this binary, with the machines and the backup unset.
     pub spec: Spec,
     copy: Partial,
 }
@@ -33,7 +33,7 @@ impl Candidate {
         }
         let (key, signature) = (UpgradeKey::pinned()?, signature::read(file)?);
         binary::make_directory()?;
-        // The copy is checked, so that the file cannot change in between.
+        // Verify a private copy, so that the file cannot change after verification.
         let copy = Partial::upload();
         binary::check_space(size_bytes, 2)?;
         let mut original = File::open(file).map_err(failed("read", file))?.take(size_bytes);
@@ -52,10 +52,10 @@ impl Candidate {
         Ok(Self { spec, copy })
     }
 
-    /// Moves the binary to where this machine's server offers it to the others.
+    /// Moves the binary to the directory from which the local server serves it to other machines.
     #[boxed]
     pub async fn publish(self) -> Result<Spec, Error> {
-        // A binary that runs keeps its file.
+        // Do not replace an existing file, which may be running.
         if !binary::is_present(&self.spec).await? {
             self.copy.keep(&self.spec).await?;
         }

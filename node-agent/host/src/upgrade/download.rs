@@ -1,7 +1,8 @@
-//! Downloads the new binary in short slices.
+//! Downloads the new binary in short time slices.
 //!
-//! Between slices, both roles of the machine report progress and read their instructions. A slow link therefore neither looks like a
-//! silent machine nor delays a rollback. The total time is unlimited as long as data arrives.
+//! Between slices, both roles report progress and fetch their instructions. A slow link therefore neither
+//! makes the machine appear unresponsive nor delays a rollback. There is no overall timeout as long as data
+//! arrives.
 
 use std::{fs::File, io::Write as _, time::Duration};
 
@@ -16,13 +17,13 @@ use tokio::time::{Instant, sleep};
 
 use super::{Error, binary::Partial};
 
-/// A slice ends with the first response after this time.
+/// Length of one download time slice. The slice ends at the first response after this duration.
 const SLICE: Duration = Duration::from_secs(10);
-/// Parts are sized to take about this long, far below the timeout of a request.
+/// Target transfer time for each part, well below the request timeout.
 const PART_TIME: Duration = Duration::from_secs(4);
-/// Size of the first part and of a retry. It arrives in time at 8 kbit/s.
+/// Size of the first part and of retried parts. Small enough to avoid a timeout at 8 kbit/s.
 const PART_BYTES_MIN: u64 = 64 << 10;
-/// How long requests may fail in a row, and the pause between them.
+/// How long requests may fail continuously, and the delay between retries.
 const STALL_MAX: Duration = Duration::from_secs(120);
 const RETRY: Duration = Duration::from_secs(1);
 
@@ -69,7 +70,7 @@ impl Download {
         format!("{} of {} KiB", self.offset >> 10, self.spec.size_bytes >> 10)
     }
 
-    /// Downloads for one slice. Returns whether the file is complete.
+    /// Continues the download for one time slice. Returns whether the file is complete.
     pub(super) async fn advance(&mut self, source: &mut dyn Source) -> Result<bool, Error> {
         let end = Instant::now() + SLICE;
         while self.offset < self.spec.size_bytes {
@@ -113,7 +114,7 @@ mod tests {
 
     const SIZE: u64 = 8 << 20;
 
-    /// A link with this many bytes per second; 0 if it is down.
+    /// A fake link with a bandwidth in bytes per second, or 0 if it is down.
     struct Link(u64);
 
     impl Source for Link {

@@ -1,7 +1,8 @@
 //! Release signatures, in minisign's format (invariant C10).
 //!
-//! The public key comes only from this machine's configuration, which only root can write. The signature travels with the upgrade
-//! order. A compromised cluster can therefore choose among signed binaries, but cannot add one.
+//! The public key comes only from this machine's configuration, which only root can write. The signature is
+//! sent with the upgrade instruction. A compromised cluster can therefore choose among signed binaries, but
+//! cannot install an unsigned one.
 
 use std::{
     fmt,
@@ -16,7 +17,7 @@ use operations::files::failed;
 
 use crate::config::{self, Config, UPGRADE_KEY};
 
-/// Bytes that are read of a signature file. The largest kind, SLH-DSA, takes 11 KiB.
+/// Maximum number of bytes read from a signature file. The largest signature type, SLH-DSA, takes 11 KiB.
 const SIGNATURE_BYTES_MAX: u64 = 32 << 10;
 
 /// Why a binary cannot be signed or verified.
@@ -56,7 +57,8 @@ impl UpgradeKey {
         Config::load().map_err(Box::new)?.text(UPGRADE_KEY).ok_or(Error::NoKey)?.parse()
     }
 
-    /// Verifies a file, on another thread. Only root may be able to write the file, or it could change afterwards.
+    /// Verifies a file's signature on a blocking thread. The file must be writable only by root, or it could
+    /// change afterwards.
     pub(super) async fn verify(&self, path: &Path, signature: &str) -> Result<(), Error> {
         let file = File::open(path).map_err(failed("read", path))?;
         let (key, signature) = (self.0.clone(), signature.to_owned());
@@ -83,7 +85,8 @@ impl fmt::Display for UpgradeKey {
     }
 }
 
-/// Writes a new secret key to `key_file`, without a password, and its public key to the same name with `.pub` appended.
+/// Writes a new secret key to `key_file`, without a password, and its public key to the same name with `.pub`
+/// appended.
 pub fn generate_key(key_file: &Path) -> Result<UpgradeKey, Error> {
     if key_file.symlink_metadata().is_ok() {
         return Err(Error::KeyExists(key_file.to_owned()));
@@ -91,7 +94,7 @@ pub fn generate_key(key_file: &Path) -> Result<UpgradeKey, Error> {
     let pair = KeyPair::generate_unencrypted_keypair(KeyAlgorithm::Ed25519).map_err(Error::SecretKey)?;
     let public = pair.pk.to_box().map_err(Error::SecretKey)?;
     let secret = pair.sk.to_box(Some("kontiki upgrade secret key")).map_err(Error::SecretKey)?;
-    // The secret key comes last, so that an interrupted command can be repeated.
+    // Write the secret key last, so that an interrupted command can be retried.
     write(&key_file.with_added_extension("pub"), 0o644, &public.into_string())?;
     write(key_file, 0o600, &secret.into_string())?;
     Ok(UpgradeKey(pair.pk))

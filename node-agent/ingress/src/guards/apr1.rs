@@ -1,11 +1,11 @@
-//! Apache's password hash `$apr1$`, which `htpasswd` makes unless it is told otherwise. It is weak, and is here only to
-//! check the files that people already have. Our library of cryptography has no MD5 (RFC 1321), so that is here, too.
+//! Apache's `$apr1$` password hash, the default of `htpasswd`. It is weak and supported only for existing
+//! password files. Includes MD5 (RFC 1321), which our cryptography library lacks.
 
 use std::sync::LazyLock;
 
 const ALPHABET: &[u8; 64] = b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 
-/// What follows the last `$` of a hash.
+/// Computes the part of the hash that follows the last `$`.
 pub(super) fn hash(password: &[u8], salt: &[u8]) -> String {
     let mut start = [password, b"$apr1$", salt].concat();
     start.extend(md5(&[password, salt, password].concat()).iter().cycle().take(password.len()));

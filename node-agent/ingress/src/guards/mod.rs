@@ -1,4 +1,5 @@
-//! The checks of [`routes::access`] that need memory or time: rates, passwords, and servers that authenticate.
+//! The stateful or slow checks of [`routes::access`]: rate limits, basic authentication and external
+//! authentication.
 
 mod apr1;
 mod basic;

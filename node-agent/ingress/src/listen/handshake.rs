@@ -1,6 +1,6 @@
 //! The TLS handshake.
 //!
-//! The beginning of TLS. The ClientHello is read first, since its server name says whether TLS ends here, and how.
+//! The ClientHello is read first, because its server name determines whether and how TLS is terminated.
 
 use std::{io, sync::Arc};
 
@@ -19,17 +19,17 @@ use tokio_rustls::server::{StartHandshake, TlsStream};
 use super::insecure_fallback::InsecureFallback;
 use crate::limits;
 
-/// What a client has said first.
+/// A parsed ClientHello.
 pub struct Hello {
     accepted: Accepted,
-    /// In lower case; empty if it names none.
+    /// The lowercase SNI server name, or empty.
     pub server_name: String,
-    /// All that was read, for a pod that ends TLS itself.
+    /// All bytes read so far, to be replayed for TLS passthrough.
     pub bytes: Vec<u8>,
 }
 
 impl Hello {
-    /// Reads until the ClientHello is whole.
+    /// Reads a complete ClientHello.
     pub async fn read(stream: &mut TcpStream) -> io::Result<Self> {
         let (mut acceptor, mut bytes) = (Acceptor::default(), Vec::with_capacity(2048));
         while bytes.len() < limits::HELLO_BYTES_MAX {
@@ -53,16 +53,18 @@ impl Hello {
     }
 }
 
-/// Ends TLS.
+/// Terminates TLS.
 pub struct Terminator {
-    /// What all listeners without client certificates start from. They share its sessions, which outlive plans.
+    /// The base configuration for listeners without client certificates. They share its session cache, which
+    /// outlives plans.
     common: ServerConfig,
-    /// For hosts without a certificate. No client trusts it, but one may choose to go on.
+    /// A self-signed certificate for hosts that have none. Clients do not trust it, but may choose to
+    /// proceed.
     fallback: Arc<CertifiedKey>,
 }
 
 impl Terminator {
-    /// Fails only where keys cannot be made.
+    /// Creates a terminator. Fails only if key generation fails.
     pub fn new() -> io::Result<Self> {
         let made = key_pair::self_signed("ingress.local").map_err(io::Error::other)?;
         let key = PrivateKeyDer::try_from(made.signing_key.serialize_der()).map_err(io::Error::other)?;
@@ -76,7 +78,7 @@ impl Terminator {
         Ok(Self { common, fallback })
     }
 
-    /// Does the rest of the handshake as a listener wants it.
+    /// Completes the handshake with the listener's TLS settings.
     pub async fn accept(
         &self,
         listener: &Listener,
@@ -105,7 +107,8 @@ impl Terminator {
     }
 }
 
-/// The first certificate that is for the name and that the client can check; or else the first.
+/// Returns the first certificate that matches the server name and the client's signature schemes, or else the
+/// listener's first certificate.
 fn choose<'a>(listener: &'a Listener, hello: &ClientHello<'_>) -> Option<&'a Arc<CertifiedKey>> {
     let mut all = listener.certificates.iter().map(|identity| &identity.key);
     let first = all.clone().next();

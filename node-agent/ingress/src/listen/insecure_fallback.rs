@@ -1,7 +1,7 @@
-//! `AllowInsecureFallback`: clients are asked for a certificate, and let in whatever they answer.
+//! `AllowInsecureFallback`: requests a client certificate but accepts every client.
 //!
-//! Not even the signature of the handshake is checked, since that fails for a certificate that cannot be parsed. So what a
-//! client shows here proves nothing, and its [`Session`](crate::proxy::Session) does not keep it.
+//! Even the handshake signature is not verified, because that fails for unparsable certificates. The
+//! certificate therefore proves nothing and is not stored in the [`Session`](crate::proxy::Session).
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use rustls::{
 };
 use rustls_pki_types::{CertificateDer, UnixTime};
 
-/// Asks as the verifier in it does, and refuses nobody.
+/// Requests a certificate like the inner verifier, but never rejects a client.
 #[derive(Debug)]
 pub(super) struct InsecureFallback(pub Arc<dyn ClientCertVerifier>);
 

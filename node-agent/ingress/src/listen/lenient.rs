@@ -1,9 +1,11 @@
-//! Repairs HTTP/1 request heads that nginx accepts and hyper rejects, before hyper reads them: percent-encodes characters in the
-//! target, removes extra spaces from the request line, and drops headers with invalid names.
+//! Repairs HTTP/1 request heads that nginx accepts and hyper rejects, before hyper reads them:
+//! percent-encodes characters in the target, removes extra spaces from the request line, and drops headers
+//! with invalid names.
 //!
-//! A repaired request is one that the client could have sent, and passes the same checks. Bodies must never be changed, because that
-//! would move the boundary between requests. So only unambiguous framing is followed. After anything else, including an upgrade, the
-//! rest of the connection reaches hyper unchanged.
+//! A repaired request is one that the client could have sent itself, and it goes through the same checks.
+//! Bodies must never be modified, because that would shift request boundaries. The parser therefore tracks
+//! only unambiguous framing. After ambiguous framing or a protocol upgrade, the rest of the connection is
+//! passed to hyper unchanged.
 
 use std::{
     io::{self, BufRead as _, IoSlice},
@@ -26,7 +28,7 @@ pub struct Lenient<S> {
     output: Bytes,
 }
 
-/// What the next byte belongs to.
+/// The parser state: the part of the request that the next byte belongs to.
 #[derive(Clone, Copy)]
 enum State {
     RequestLine,
@@ -35,7 +37,7 @@ enum State {
         bytes_left: usize,
     },
     ChunkSize,
-    /// Includes the line break after the data.
+    /// Inside a chunk. `bytes_left` includes the line break after the data.
     Chunk {
         bytes_left: usize,
     },
@@ -73,7 +75,8 @@ impl<S: AsyncRead + Unpin> AsyncRead for Lenient<S> {
             } else if let Some((length, repaired)) = state.step(input) {
                 let original = input.split_to(length);
                 *output = repaired.map_or(original, Bytes::from);
-                // Dropped lines escape hyper's limits, so let it see and reject an excess.
+                // Dropped lines would bypass hyper's header limit, so pass excess lines through for hyper to
+                // reject.
                 lines += 1;
                 if lines > HEADERS_MAX {
                     *state = State::Opaque;
@@ -131,7 +134,8 @@ impl State {
         offset
     }
 
-    /// Advances over a line or a part of a body. Returns its length and its replacement, or `None` if more input is needed.
+    /// Advances over a line or a part of a body. Returns its length and its replacement, or `None` if more
+    /// input is needed.
     fn step(&mut self, input: &[u8]) -> Option<(usize, Option<Vec<u8>>)> {
         let first = input.first()?;
         let (next, length, repaired) = match *self {
@@ -164,7 +168,7 @@ impl State {
         Some((length, repaired))
     }
 
-    /// Returns the next state and the replacement of the line, or `None` if the framing is no longer certain.
+    /// Returns the next state and the line's replacement, or `None` if the framing has become ambiguous.
     fn after_line(self, line: &[u8]) -> Option<(Self, Option<Vec<u8>>)> {
         let next = match self {
             Self::RequestLine | Self::Headers(None) | Self::Trailers if line.is_empty() => Self::RequestLine,
@@ -190,7 +194,8 @@ fn request_line(line: &[u8]) -> Option<(State, Option<Vec<u8>>)> {
     }
     let query = target.iter().position(|byte| *byte == b'?').unwrap_or(target.len());
     let is_utf8 = std::str::from_utf8(target).is_ok();
-    // Only the bytes that `http::Uri` rejects, so that every other target reaches the pod as it was sent.
+    // Escape only the bytes that `http::Uri` rejects, so that all other request targets reach the pod
+    // unchanged.
     let needs_escape = |at: usize| match target[at] {
         b'<' | b'>' => true,
         b'`' => at < query,
@@ -229,7 +234,8 @@ fn header_line(framing: Option<Framing>, line: &[u8]) -> Option<(State, Option<V
     framing.is_none().then_some((State::Headers(Some(declared)), None))
 }
 
-/// Whether an invalid header is safe to drop: a proxy in front of this one cannot have taken it for framing.
+/// Returns whether an invalid header is safe to drop, meaning that a proxy in front cannot have interpreted
+/// it as a framing header.
 fn can_drop(name: &[u8], line: &[u8]) -> bool {
     let mentions = |word: &[u8]| name.windows(word.len()).any(|part| part.eq_ignore_ascii_case(word));
     name.iter().all(u8::is_ascii_graphic)

@@ -1,6 +1,8 @@
-//! The listening TCP sockets of a proxy go to its successor, so that no connection is refused in between: it waits in the backlog.
+//! Hands a proxy's listening TCP sockets to its successor. During the handover, new connections wait in the
+//! backlog instead of being refused.
 //!
-//! The agent copies them out of the old process, which need not know of this, and sends them to the new one's standard input.
+//! The agent duplicates the sockets from the old process without its cooperation, and sends them to the new
+//! process's standard input.
 
 use std::{
     fs,
@@ -21,23 +23,24 @@ use rustix::{
     process::{PidfdGetfdFlags, pidfd_getfd},
 };
 
-/// As many as the kernel takes in one message. Further ports are closed for a moment.
+/// The kernel's limit on file descriptors per message. Further ports are closed briefly.
 const LISTENERS_MAX: usize = 253;
 
-/// Copies of the listening sockets of a process. What cannot be copied is left out, and the successor binds it anew.
+/// Duplicates the listening sockets of a process. Sockets that cannot be duplicated are skipped, and the
+/// successor binds them again.
 pub(super) fn copy(pid: u32, pidfd: BorrowedFd<'_>) -> Vec<TcpListener> {
     let files = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
     let listeners = files.filter_map(|file| {
         let copy =
             pidfd_getfd(pidfd, file.file_name().to_str()?.parse().ok()?, PidfdGetfdFlags::empty()).ok()?;
         let listener = socket_acceptconn(&copy).ok()?.then(|| TcpListener::from(copy))?;
-        // A Unix socket has no such address.
+        // Skip Unix sockets, which have no IP address.
         listener.local_addr().is_ok().then_some(listener)
     });
     listeners.take(LISTENERS_MAX).collect()
 }
 
-/// A socket from which [`receive`] gets them.
+/// Returns a socket from which [`receive`] can read the listeners.
 pub(super) fn send(listeners: Vec<TcpListener>) -> io::Result<OwnedFd> {
     let (ours, theirs) = UnixStream::pair()?;
     if !listeners.is_empty() {
@@ -50,7 +53,7 @@ pub(super) fn send(listeners: Vec<TcpListener>) -> io::Result<OwnedFd> {
     Ok(theirs.into())
 }
 
-/// What was sent; nothing if this is no such socket.
+/// Receives the listeners. Returns none if `from` is not a handover socket.
 pub(super) fn receive(from: BorrowedFd<'_>) -> Vec<TcpListener> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(LISTENERS_MAX))];
     let mut control = RecvAncillaryBuffer::new(&mut space);

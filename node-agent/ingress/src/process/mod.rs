@@ -1,7 +1,8 @@
-//! The proxy as a process of its own: this binary, started again with [`ARGUMENT`].
+//! Runs the proxy as a separate process by re-executing this binary with [`ARGUMENT`].
 //!
-//! It begins as root, since the binary and its libraries may lie where nobody else can read, and gives that up before it
-//! reads a byte. An agent finds it by its socket, whose other end the kernel names.
+//! The process starts as root, because the binary and its libraries may be readable only by root. It drops
+//! privileges before reading any input. An agent identifies the proxy process through the peer credentials of
+//! the proxy's Unix socket.
 
 mod child;
 mod handover;
@@ -12,21 +13,21 @@ use std::{fmt, io, path::PathBuf, sync::Arc};
 pub(crate) use self::supervisor::supervise;
 pub use self::{child::Child, supervisor::kill};
 
-/// The first argument of the proxy's process. A `main` that finds it calls [`Child::enter`].
+/// The first argument of the proxy process. If it is present, `main` must call [`Child::enter`].
 pub const ARGUMENT: &str = "ingress-proxy";
 
-/// User and group of the proxy. Distributions and systemd give this number to nobody, and images do not use it.
+/// The proxy's UID and GID. Distributions and systemd do not allocate this ID, and images do not use it.
 pub const USER: u32 = 60_580;
 
 /// Name of the socket on which the proxy waits for an agent.
 const SOCKET: &str = "ingress.sock";
 
-/// How the process is run.
+/// Options for the proxy process.
 #[derive(Clone)]
 pub struct Options {
-    /// Has its socket. It need not be open to [`USER`].
+    /// The directory for the proxy's socket. It need not be accessible to [`USER`].
     pub directory: PathBuf,
-    /// Puts the process with this id under its limits.
+    /// Applies resource limits to the process with the given PID.
     pub confine: Arc<dyn Fn(u32) -> io::Result<()> + Send + Sync>,
 }
 

@@ -1,4 +1,5 @@
-//! Who has sent a request: the other end of its connection, or whom a trusted proxy names. Pure.
+//! Determines the sender of a request: the connection's peer, or the client reported by a trusted proxy.
+//! Performs no I/O.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -6,30 +7,30 @@ use http::{HeaderMap, HeaderValue};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-/// Proxies and load balancers in front of the nodes, which are believed when they name their clients.
+/// Proxies and load balancers in front of the nodes that are trusted to report client addresses.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct TrustedProxies {
-    /// Their addresses.
+    /// The CIDRs of the trusted proxies.
     pub ranges: Vec<IpNet>,
-    /// Whether they begin each connection of TCP with the PROXY protocol.
+    /// Whether the proxies start each TCP connection with a PROXY protocol header.
     pub use_proxy_protocol: bool,
 }
 
-/// What pods, guards and logs are told of a client.
+/// The client as reported to pods, access checks and logs.
 #[derive(Clone)]
 pub struct Sender {
-    /// Its address; never one of IPv4 written as IPv6.
+    /// The client's IP address; never an IPv4-mapped IPv6 address.
     pub address: IpAddr,
-    /// The port it reached.
+    /// The port that the client connected to.
     pub port: u16,
-    /// Whether it speaks TLS.
+    /// Whether the client uses TLS.
     pub is_secure: bool,
     pub(super) address_header: HeaderValue,
     pub(super) port_header: HeaderValue,
 }
 
 impl Sender {
-    /// Makes the values of the headers once, for all requests of a connection.
+    /// Creates a sender and precomputes its header values for all requests on the connection.
     pub fn new(address: IpAddr, port: u16, is_secure: bool) -> Self {
         let address = address.to_canonical();
         let address_header =
@@ -44,15 +45,16 @@ impl Sender {
 }
 
 impl TrustedProxies {
-    /// Whether a connection from this address has to begin with the PROXY protocol.
+    /// Whether a connection from `peer` must start with a PROXY protocol header.
     pub(crate) fn expects_proxy_protocol(&self, peer: IpAddr) -> bool {
         self.use_proxy_protocol && self.includes(peer)
     }
 
-    /// The client for which a trusted proxy asks; nothing if `peer` is none.
+    /// Returns the client behind a trusted proxy, or `None` if `peer` is not trusted.
     ///
-    /// Each proxy appends whom it heard to `X-Forwarded-For`. So the list is read from its end, up to the first address that
-    /// is not trusted: what stands before that one, the client wrote itself.
+    /// Returns the client that a trusted proxy reports, or `None` if `peer` is not trusted. Each proxy
+    /// appends its peer to `X-Forwarded-For`, so the list is read backward up to the first untrusted address.
+    /// Earlier entries are controlled by the client.
     pub(super) fn behind(&self, peer: &Sender, headers: &HeaderMap) -> Option<Sender> {
         if !self.includes(peer.address) {
             return None;
@@ -77,13 +79,14 @@ impl TrustedProxies {
     }
 }
 
-/// Bytes and not text, so that a client cannot make what a proxy appends unreadable.
+/// Iterates over a header's list items in reverse. Uses bytes, so that invalid text from a client cannot hide
+/// what a proxy appended.
 fn from_the_end<'a>(headers: &'a HeaderMap, name: &'static str) -> impl Iterator<Item = &'a [u8]> {
     let lines = headers.get_all(name).into_iter().rev();
     lines.flat_map(|line| line.as_bytes().rsplit(|byte| *byte == b',')).map(<[u8]>::trim_ascii)
 }
 
-/// Some balancers add the client's port.
+/// Parses an address with an optional port, which some load balancers add.
 fn parse(hop: &[u8]) -> Option<IpAddr> {
     let text = str::from_utf8(hop).ok()?;
     text.parse().ok().or_else(|| text.parse().ok().map(|with_port: SocketAddr| with_port.ip()))

@@ -1,4 +1,4 @@
-//! The rules around the tunnel, as one transaction that replaces the table. Pure.
+//! Renders the tunnel's nftables rules as one transaction that replaces the table.
 
 use std::fmt::Write as _;
 
@@ -7,14 +7,18 @@ use client::remote_nodes::PORT;
 use super::{Options, Plan};
 use crate::{Family, nftables::removal};
 
-/// The chains, in the order in which a packet meets them:
+/// Renders the table. Packets traverse its chains in this order:
 ///
-/// - `arriving` comes before connection tracking. Remote addresses come only from the device, and from the device comes only what is for
-///   this node's pod CIDRs. WireGuard's own packets are not tracked, so no host port or Service can take them.
-/// - `to-node` comes before destination NAT. The gateway address is in the pod CIDR, and would lead to node ports and host processes.
-/// - `forward` lets in only pods and the clients of Services, not a neighbour that uses the node as its router.
-/// - `leaving` keeps what is for other clusters off all other interfaces.
-/// - `source` comes before the masquerading of the pod network, and the first translation wins: that of a pod changes nothing.
+/// - `arriving` runs before connection tracking. It accepts remote source addresses only from the device, and
+///   packets from the device only for this node's pod CIDRs. WireGuard's own packets are untracked, so no
+///   host port or Service can capture them.
+/// - `to-node` runs before DNAT. It protects the node's gateway address, which is in the pod CIDR and would
+///   otherwise expose node ports and host processes to other clusters.
+/// - `forward` admits only pods and Service clients to the tunnel, not neighbors that use the node as a
+///   router.
+/// - `leaving` keeps traffic for other clusters off all other interfaces.
+/// - `source` runs before the pod network's masquerading. Only the first translation applies, so translating
+///   a pod's source address to itself prevents masquerading.
 pub fn rules(options: &Options, device: &str, plan: &Plan) -> String {
     let Options { table, interface_group: group, .. } = options;
     let (from, into) = (format!("iifname \"{device}\""), format!("oifname \"{device}\""));

@@ -1,4 +1,4 @@
-//! Decides which remote clusters and nodes this node routes to, and where it looks for them. Pure.
+//! Decides which remote clusters and nodes this node routes to, and through which endpoints. Performs no I/O.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,22 +13,24 @@ use crate::{
     pod::wireguard::{Current, Entry, is_key},
 };
 
-/// What one node makes of the other clusters.
+/// One node's routing plan for the other clusters.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plan {
     /// The pod CIDRs of this node.
     pub own_cidrs: Vec<IpNet>,
-    /// Those of the other clusters, in the families that this cluster has.
+    /// The pod CIDRs of the other clusters, limited to this cluster's IP families.
     pub cluster_cidrs: BTreeSet<IpNet>,
-    /// The remote nodes, each with the name of its cluster, and with only the pod CIDRs and endpoints that this node can use.
+    /// The remote nodes, paired with their cluster names. Includes only the pod CIDRs and endpoints that this
+    /// node can use.
     pub nodes: Vec<(String, RemoteNode)>,
-    /// The clusters that are left out, by name, each with the reason.
+    /// The rejected clusters by name, each with the reason.
     pub refused: BTreeMap<String, String>,
 }
 
 impl Plan {
-    /// For a node with these addresses and pod CIDRs. `internal` are the pod and Service CIDRs of its cluster, and `hosts` the addresses
-    /// of that cluster's servers: no other cluster may take any of them.
+    /// Builds the plan for a node with the addresses `own` and pod CIDRs `own_cidrs`. `internal` holds the
+    /// local cluster's pod and Service CIDRs, and `hosts` its server addresses. A cluster that overlaps any
+    /// of them is rejected.
     pub fn new(
         clusters: &Clusters,
         own: &[IpAddr],
@@ -38,7 +40,8 @@ impl Plan {
     ) -> Self {
         let mut plan = Self { own_cidrs: own_cidrs.iter().map(IpNet::trunc).collect(), ..Self::default() };
         let routable = |cidrs: &[IpNet]| -> Vec<IpNet> {
-            // Also a node without pod CIDRs must close the other clusters': its host network uses Services.
+            // Even a node without pod CIDRs needs the rules for remote CIDRs, because processes in its host
+            // network can connect to Services.
             let has_family = |cidr: &&IpNet| internal.iter().any(|own| same_family(own.addr(), cidr.addr()));
             cidrs.iter().filter(has_family).map(IpNet::trunc).collect()
         };
@@ -63,7 +66,7 @@ impl Plan {
         }
         let is_usable = |endpoint: &SocketAddr| {
             let address = endpoint.ip().to_canonical();
-            // An address among the pods would send the encrypted packets into a device again.
+            // An endpoint in a pod CIDR would route the encrypted packets back into a tunnel.
             let is_inside = internal.iter().chain(&plan.cluster_cidrs).any(|cidr| cidr.contains(&address));
             let is_on_link = match address {
                 IpAddr::V4(address) => address.is_link_local() || address.is_broadcast(),
@@ -80,11 +83,14 @@ impl Plan {
         plan
     }
 
-    /// The peers that the device is to have, by public key.
+    /// Returns the desired peers of the device, by public key.
     ///
-    /// A peer with a session keeps the endpoint that WireGuard has learned. Without one, its endpoints are tried in turn. That also
-    /// defeats a cluster that publishes the key of another's node: only the holder of the private key completes a handshake, and
-    /// refusing one of the two claims could refuse the true one.
+    /// Returns the WireGuard peers by public key. A peer with a session keeps the endpoint that WireGuard
+    /// learned. Otherwise its endpoints are tried in turn.
+    ///
+    /// If a cluster publishes the key of another cluster's node, the endpoints of both entries are tried, and
+    /// only the holder of the private key can complete a handshake. Rejecting one of the two entries instead
+    /// could reject the legitimate one.
     pub(super) fn peers(&self, current: &Current, tries_next: bool) -> BTreeMap<String, Entry> {
         let mut claims: BTreeMap<&String, (Vec<SocketAddr>, BTreeSet<IpNet>)> = BTreeMap::new();
         for (_, node) in &self.nodes {

@@ -1,16 +1,20 @@
-//! Bounds and waits of load balancers, with unit, value and reason.
+//! Load balancer limits and intervals, with units and rationale.
 
 use std::time::Duration;
 
-/// Wait after a change of objects before planning: changes come in crowds.
+/// Debounce delay before planning, because object changes arrive in bursts.
 pub const PLAN_DELAY: Duration = Duration::from_millis(100);
-/// Time between two looks at the nodes that come first, and the time that each has to answer.
+/// Interval and timeout for probing higher-priority nodes.
 pub const PROBE_INTERVAL: Duration = Duration::from_millis(500);
-/// Probes in a row that a node has to miss. One lost packet moves no address; a dead node loses it within three seconds.
+/// Consecutive missed probes after which a node is considered dead. A single lost packet causes no failover,
+/// and a dead node loses its addresses within three seconds.
 pub const PROBES_MISSED_MAX: u32 = 3;
-/// Time after which the kernel removes an address that is not renewed, as when the agent was killed.
+/// Address lifetime. The kernel removes an address that is not renewed within this time, for example after
+/// the agent is killed.
 pub const ADDRESS_LIFETIME: Duration = Duration::from_secs(3);
-/// Rounds in which a new address is announced, since a packet may be lost. They outlast the lifetime of its old copy.
+/// Number of rounds in which a newly acquired address is announced. Announcements are repeated because
+/// packets can be lost, and continue until the address has expired on the previous node.
 pub const ANNOUNCEMENTS: u32 = 8;
-/// Rounds between later announcements. They mend what neighbours learned while two nodes had the address.
+/// Rounds between periodic announcements, which correct neighbor caches after two nodes held the same
+/// address.
 pub const ANNOUNCEMENT_ROUNDS: u32 = 20;

@@ -1,14 +1,15 @@
-//! What a node does for Services of type `LoadBalancer` besides proxying: it announces addresses of pools on the local
-//! network, and answers the health checks of load balancers outside.
+//! Node support for `LoadBalancer` Services beyond proxying: announces pool addresses on the local network,
+//! and serves health checks for external load balancers.
 //!
 //! ```text
-//!   Services, EndpointSlices, Nodes --plan (pure)--> addresses, each with the nodes that come before this one --> speaker
+//!   Services, EndpointSlices, Nodes --plan (pure)--> addresses, each with its higher-priority nodes ------------> speaker
 //!                                                \-> ports, each with its number of local pods ---------------> health
 //! ```
 //!
-//! All nodes put the candidates for an address in the same order. A node takes the address while none before it can be
-//! reached. It finds that out by itself, so an address fails over also while there is no control plane. Nodes that cannot
-//! reach each other, but are reached by clients, both answer for it; either of them can serve it.
+//! All nodes rank the candidates for an address in the same order. A node holds the address while all
+//! higher-priority nodes are unreachable. It probes them directly, so failover works without the control
+//! plane. If two nodes are partitioned from each other but not from clients, both announce the address, and
+//! either can serve it.
 
 mod health;
 mod limits;
@@ -26,8 +27,8 @@ use tokio_util::sync::CancellationToken;
 use self::plan::Plan;
 use crate::proxy::Health;
 
-/// Works for the node of this name until shutdown, and then gives its addresses up.
-/// Without `proxies`, the health check ports are left to another service proxy.
+/// Runs until shutdown, then releases the node's addresses. If `proxies` is `None`, health check ports are
+/// left to another service proxy.
 #[boxed]
 pub async fn run(
     node_name: String,
@@ -77,7 +78,7 @@ async fn follow(node_name: &str, informers: &Informers, plans: watch::Sender<Pla
         }
     });
     tokio::join!(services.wait_synced(), slices.wait_synced());
-    // Followed from the first address on that a node has to announce.
+    // Watch nodes only once there is an address to announce.
     let mut peers: Option<Peers> = None;
     loop {
         let balanced = services.by_index("load-balancer", "");

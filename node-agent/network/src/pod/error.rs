@@ -1,4 +1,4 @@
-//! What can go wrong in the pod network.
+//! Pod network errors.
 
 use std::io;
 use std::path::PathBuf;
@@ -9,13 +9,13 @@ pub type Result<T> = std::result::Result<T, Error>;
 /// Why the pod network could not be changed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// An option cannot be used.
+    /// An option is invalid.
     #[error("{0}")]
     Invalid(String),
     /// The node has no pod CIDR yet.
     #[error("network is not ready: {0}")]
     NotReady(String),
-    /// Every address of the node is taken.
+    /// All addresses in the node's pod CIDR are allocated.
     #[error("no free address in {cidr}: {taken} are taken")]
     Exhausted {
         /// The node's pod CIDR.
@@ -23,47 +23,47 @@ pub enum Error {
         /// How many addresses are reserved.
         taken: usize,
     },
-    /// A file could not be used.
+    /// A file operation failed.
     #[error("{action} {}", path.display())]
     File {
-        /// What was being done, in the gerund.
+        /// The failed operation, such as "reading".
         action: &'static str,
-        /// To which file.
+        /// The affected file.
         path: PathBuf,
-        /// What the kernel said.
+        /// The underlying I/O error.
         #[source]
         source: io::Error,
     },
-    /// The kernel refused a change of links, addresses or routes.
+    /// The kernel rejected a change to links, addresses or routes.
     #[error("{action}")]
     Netlink {
-        /// What was being done, in the gerund.
+        /// The failed operation, such as "adding address".
         action: String,
-        /// What the kernel said.
+        /// The underlying netlink error.
         #[source]
         source: Box<rtnetlink::Error>,
     },
     /// Rules could not be loaded.
     #[error(transparent)]
     Rules(#[from] crate::nftables::Error),
-    /// A program failed.
+    /// An external command failed.
     #[error("{program}: {reason}")]
     Program {
-        /// Which program.
+        /// The name of the command.
         program: String,
-        /// What it said.
+        /// The command's error message.
         reason: String,
     },
 }
 
 impl Error {
-    /// For `map_err` on file operations.
+    /// Returns a `map_err` adapter for file operations.
     pub(super) fn file(action: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
         let path = path.into();
         move |source| Self::File { action, path, source }
     }
 
-    /// For `map_err` on netlink requests.
+    /// Returns a `map_err` adapter for netlink requests.
     pub(super) fn netlink(action: impl Into<String>) -> impl FnOnce(rtnetlink::Error) -> Self {
         let action = action.into();
         move |source| Self::Netlink { action, source: Box::new(source) }

@@ -1,10 +1,10 @@
 //! IPAM.
 //!
-//! Addresses of pods, reserved on disk: one file for each address, named after it, holding the pod's id.
+//! Pod IPs are reserved on disk. Each address has a file named after it that contains the pod's ID.
 //!
-//! Creating the file is the reservation, and only one process can create it, so neither a crash nor a second
-//! process can hand an address out twice. An address that was released is reused as late as possible, because
-//! other nodes may remember its last owner.
+//! The file is created exclusively, so neither a crash nor a second process can allocate an address twice.
+//! Released addresses are reused as late as possible, because other nodes may have stale state about the
+//! previous owner.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -16,25 +16,25 @@ use ipnet::IpNet;
 
 use super::error::{Error, Result};
 
-/// File that holds the address handed out last.
+/// The file that holds the most recently allocated address.
 const LAST: &str = "last";
 
-/// Largest part of a CIDR that is used, in bits: 65,536 pods on one node are enough.
+/// Maximum host bits used from a CIDR: 65,536 pods per node are enough.
 const HOST_BITS_MAX: u8 = 16;
 
-/// Reservations in one directory.
+/// An IP allocator that stores its reservations in a directory.
 #[derive(Debug)]
 pub struct Ipam {
     directory: PathBuf,
 }
 
 impl Ipam {
-    /// The directory is made when it is needed.
+    /// Creates an allocator. The directory is created on first use.
     pub fn new(directory: PathBuf) -> Self {
         Self { directory }
     }
 
-    /// Reserves an address in each CIDR. Asking again gives the same addresses.
+    /// Reserves an address in each CIDR. Repeated calls with the same `id` return the same addresses.
     pub fn reserve(&self, id: &str, cidrs: &[IpNet]) -> Result<Vec<IpAddr>> {
         cidrs.iter().map(|cidr| self.reserve_one(id, cidr)).collect()
     }
@@ -70,12 +70,12 @@ impl Ipam {
         Ok(all)
     }
 
-    /// Gives the addresses of a pod back.
+    /// Releases a pod's addresses.
     pub fn release(&self, id: &str) -> Result<()> {
         self.remove_where(|owner| owner == id)
     }
 
-    /// Gives back every address whose owner is not known.
+    /// Releases all addresses whose owner is not in `known`.
     pub fn retain(&self, known: &BTreeSet<String>) -> Result<()> {
         self.remove_where(|owner| !known.contains(owner))
     }
@@ -98,7 +98,7 @@ const GATEWAY: u128 = 1;
 /// Offset of the first address for pods.
 const FIRST_POD: u128 = 2;
 
-/// The node's address in a CIDR: the gateway of its pods.
+/// Returns the node's address in a pod CIDR, which pods use as their gateway.
 pub fn gateway(cidr: &IpNet) -> Option<IpAddr> {
     nth(cidr, GATEWAY)
 }
@@ -128,7 +128,8 @@ fn offset(cidr: &IpNet, address: IpAddr) -> Option<u128> {
     }
 }
 
-/// True if the address was free and is ours now. The owner is in the file before the name exists.
+/// Reserves `address` and returns whether it was free. The reservation file is written under a temporary name
+/// and then hard-linked into place, so it never exists without the pod's ID in it.
 fn claim(directory: &Path, address: IpAddr, id: &str) -> Result<bool> {
     let path = directory.join(address.to_string());
     if path.exists() {
@@ -146,7 +147,7 @@ fn claim(directory: &Path, address: IpAddr, id: &str) -> Result<bool> {
 }
 
 fn write(path: &Path, text: &str) -> Result<()> {
-    // Not flushed: a power cut ends every pod, and with them the reservations that might be lost.
+    // Skip fsync: a power failure terminates all pods, so lost reservations do not matter.
     let written = File::create(path).and_then(|mut file| file.write_all(text.as_bytes()));
     written.map_err(Error::file("writing", path))
 }
@@ -166,7 +167,7 @@ fn reservations(directory: &Path) -> Result<Vec<(PathBuf, String)>> {
     for path in entries.flatten().map(|entry| entry.path()) {
         if address_of(&path).is_some() {
             let owner = match fs::read_to_string(&path) {
-                // Given back since the directory was read.
+                // Released since the directory was listed.
                 Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
                 read => read.map_err(Error::file("reading", &path))?,
             };

@@ -1,5 +1,4 @@
-//! Source checks, masquerading, host ports and the rules around tunnels, as transactions for one nftables table. Each of them may
-//! be repeated.
+//! Renders idempotent nftables transactions for source validation, masquerading, host ports and tunnels.
 
 use std::net::IpAddr;
 
@@ -12,11 +11,11 @@ use super::peers::Peer;
 use super::{vxlan, wireguard};
 use crate::{Family, IngressProxy, nftables::Transaction};
 
-/// Bytes of a pod id that name its chain: nftables allows 127 in all.
+/// Bytes of the pod ID used in its chain names, which nftables limits to 127 bytes.
 const CHAIN_ID_BYTES: usize = 40;
 
-/// A pod sends only with its own addresses, and nobody else sends with them. This comes before connection tracking, which a
-/// forged packet must not touch either.
+/// Renders anti-spoofing rules: a pod may use only its own source addresses, and no other sender may use
+/// them. The rules run before connection tracking, so that spoofed packets cannot alter conntrack state.
 pub fn source_rules(options: &Options, cidrs: &[IpNet]) -> String {
     let group = options.interface_group();
     let mut nft = begin(options);
@@ -25,14 +24,14 @@ pub fn source_rules(options: &Options, cidrs: &[IpNet]) -> String {
     nft.rule(&format!("sources iifgroup {group} icmpv6 type {{ nd-router-advert, nd-redirect }} drop"));
     for cidr in cidrs {
         let of_pod = format!("{} saddr {}", Family::of(cidr.addr()).nft(), cidr.trunc());
-        // The pods of a CNI plugin have other interfaces, and are left to it.
+        // Pods of a CNI plugin use other interfaces and are not affected.
         let rule = format!("iifgroup != {group} {of_pod} fib saddr oifname \"{HOST_END_PREFIX}*\" drop");
         nft.rule(&format!("sources {rule}"));
     }
     nft.text
 }
 
-/// What leaves the cluster gets the address of the node.
+/// Renders rules that masquerade traffic leaving the cluster.
 pub fn masquerade_rules(options: &Options, cidrs: &[IpNet], peers: &[Peer]) -> String {
     let mut nft = begin(options);
     nft.reset_chain("postrouting", "nat hook postrouting priority srcnat");
@@ -45,7 +44,7 @@ pub fn masquerade_rules(options: &Options, cidrs: &[IpNet], peers: &[Peer]) -> S
             .map(|cidr| cidr.trunc().to_string())
             .collect();
         let multicast = if cidr.addr().is_ipv4() { "224.0.0.0/4" } else { "ff00::/8" };
-        // Overlapping ranges are an error in a set, so each range is a rule of its own.
+        // Use one rule per range, because sets do not allow overlapping ranges.
         for range in inside.iter().map(String::as_str).chain([multicast]) {
             nft.rule(&format!("postrouting {family} saddr {} {family} daddr {range} return", cidr.trunc()));
         }
@@ -54,7 +53,8 @@ pub fn masquerade_rules(options: &Options, cidrs: &[IpNet], peers: &[Peer]) -> S
     nft.text
 }
 
-/// Gives the ingress proxy its address in each of `cidrs`. This comes before the masquerading of tunnels.
+/// Renders SNAT rules that give the ingress proxy its source address in each of `cidrs`. They run before
+/// tunnel masquerading.
 pub fn ingress_proxy_rules(options: &Options, cidrs: &[IpNet]) -> String {
     let Some(IngressProxy { user, priority }) = options.ingress_proxy else { return String::new() };
     let mut nft = begin(options);
@@ -80,11 +80,12 @@ fn begin(options: &Options) -> Transaction {
     nft
 }
 
-/// A wrapped packet may claim to come from any pod, so only nodes may send one. A pod's own packets leave with the
-/// address of its node, and so do those that a service leads elsewhere: both are stopped before they leave.
+/// Renders rules that accept VXLAN packets only from nodes, because an encapsulated packet can spoof any pod.
+/// VXLAN packets that a pod sends, or that are forwarded through a Service, would leave with the node's
+/// source address and pass this check, so the sending node drops them.
 pub fn tunnel_rules(options: &Options, peers: &[Peer]) -> String {
     let group = options.interface_group();
-    // The identifier follows the 64 bits of the UDP header and 32 bits of flags.
+    // The VNI follows the 64-bit UDP header and 32 bits of flags.
     let wrapped = format!("udp dport {} @th,96,24 {}", vxlan::PORT, vxlan::VNI);
     let devices = format!(
         "{{ \"{}\", \"{}\", \"{}\" }}",
@@ -113,9 +114,9 @@ pub fn tunnel_rules(options: &Options, peers: &[Peer]) -> String {
         format!("tunnel-input {wrapped} iifgroup {group} drop"),
         format!("tunnel-forward {wrapped} iifgroup {group} drop"),
         format!("tunnel-forward {wrapped} ct status dnat drop"),
-        // Pods have the MTU of the node's link. TCP is told at its start that less fits through a tunnel.
+        // Pods use the MTU of the node's link, so clamp the TCP MSS to fit the tunnel.
         format!("tunnel-forward oifname {devices} tcp flags syn tcp option maxseg size set rt mtu"),
-        // Answers to the node's own address would not come back through the tunnel.
+        // Replies to the node's own address would not return through the tunnel.
         format!("tunnel-source oifname {devices} fib saddr type local masquerade"),
     ] {
         nft.rule(&rule);
@@ -123,7 +124,7 @@ pub fn tunnel_rules(options: &Options, peers: &[Peer]) -> String {
     nft.text
 }
 
-/// With WireGuard, nothing leaves for another node's pods in the clear, and nothing that claims to come from them is taken so.
+/// If WireGuard is enabled, renders rules that drop unencrypted traffic to and from pods on other nodes.
 pub fn wireguard_rules(options: &Options) -> String {
     let Some(settings) = &options.wireguard else { return String::new() };
     let (group, device) = (options.interface_group(), wireguard::device_name(wireguard::DEVICE));
@@ -139,7 +140,7 @@ pub fn wireguard_rules(options: &Options) -> String {
             nft.rule(&format!("{chain} {ip} {address} {cidr} {elsewhere} counter drop"));
         }
     }
-    // What is not tracked is not translated, so no host port or Service can take WireGuard's packets.
+    // Untracked packets bypass NAT, so no host port or Service can capture WireGuard traffic.
     let port = wireguard::PORT;
     nft.rule(&format!("wireguard-in udp dport {port} fib daddr type local notrack"));
     nft.reset_chain("wireguard-own", "filter hook output priority raw");
@@ -152,12 +153,13 @@ fn chain(id: &str) -> String {
     format!("ports-{id}")
 }
 
-/// Leads ports of the host to a pod: for packets that arrive, and for those of the host itself.
+/// Renders rules that forward host ports to a pod, for both incoming and locally generated packets.
 pub fn port_rules(options: &Options, id: &str, addresses: &[IpAddr], mappings: &[PortMapping]) -> String {
     let chain = chain(id);
     let mut nft = begin(options);
     if addresses.iter().any(IpAddr::is_ipv4) {
-        // Shared by all pods. With `route_localnet`, a pod could otherwise reach the node's loopback listeners.
+        // Shared by all pods. With `route_localnet`, a pod could otherwise reach the node's loopback
+        // listeners.
         let group = options.interface_group();
         nft.reset_chain("localhost-guard", "filter hook prerouting priority raw");
         nft.rule(&format!("localhost-guard iifgroup {group} ip daddr 127.0.0.0/8 drop"));
@@ -182,7 +184,7 @@ fn port_rule(mapping: &PortMapping, address: IpAddr) -> Option<String> {
     let host = match mapping.host_ip {
         Some(host) if host.is_ipv4() != address.is_ipv4() => return None,
         Some(host) if !host.is_unspecified() => format!("{name} daddr {host} "),
-        // The kernel lets no packet from `::1` leave the node.
+        // The kernel does not route packets from `::1` off the node.
         _ if address.is_ipv6() => "ip6 daddr != ::1 fib daddr type local ".to_owned(),
         _ => "meta nfproto ipv4 fib daddr type local ".to_owned(),
     };

@@ -1,5 +1,5 @@
-//! Netlink requests on a thread of their own, in whichever network namespace they are about. A thread belongs to
-//! one namespace, so the async runtime's threads must never enter another.
+//! Runs netlink requests on a dedicated thread in the target network namespace. Namespaces are per thread, so
+//! the async runtime's threads must never switch.
 
 use std::fs::File;
 use std::future::Future;
@@ -11,7 +11,7 @@ use rustix::thread::LinkNameSpaceType;
 
 use super::error::{Error, Result};
 
-/// Runs `work` with a netlink connection inside `namespace` (none is the process's own).
+/// Runs `work` with a netlink connection in `namespace`, or in the current namespace if it is `None`.
 pub async fn run<T, F, W>(namespace: Option<&Path>, work: W) -> Result<T>
 where
     T: Send + 'static,
@@ -22,7 +22,7 @@ where
     let (sender, receiver) = tokio::sync::oneshot::channel();
     std::thread::Builder::new()
         .name("netlink".into())
-        // Whoever asked may have gone away.
+        // The caller may have been canceled.
         .spawn(move || drop(sender.send(on_this_thread(namespace, work))))
         .map_err(Error::file("starting a thread for", "netlink"))?;
     receiver.await.map_err(|_| Error::Invalid("the netlink thread panicked".into()))?

@@ -1,4 +1,4 @@
-//! What is known of the cluster: pods, labels of namespaces, and policies.
+//! The cluster state used for policy enforcement: pods, namespace labels and policies.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, HashSet},
@@ -18,20 +18,20 @@ use super::{
 };
 use crate::IngressProxy;
 
-/// Namespace and `app.kubernetes.io/name` of the pods that the ingress proxy counts as. The second is for policies that were
-/// written for ingress-nginx, and holds also where there is no such namespace.
+/// The namespace and `app.kubernetes.io/name` label under which policies can select the ingress proxy. The
+/// second entry supports policies written for ingress-nginx, even if that namespace does not exist.
 const PROXY_IDENTITIES: [(&str, &str); 2] =
     [("kube-system", "kontiki-ingress"), ("ingress-nginx", "ingress-nginx")];
 
-/// Everything that decides about traffic. Each `put` says whether anything changed that does.
+/// The inputs to policy planning. The `put` methods return whether anything relevant changed.
 #[derive(Clone, Debug, Default)]
 pub struct Cluster {
     pods: BTreeMap<ObjectKey, Pod>,
     namespaces: BTreeMap<String, Labels>,
     policies: BTreeMap<ObjectKey, Policy>,
-    /// Pods of this node whose addresses the node agent has told us. Their statuses may lag behind.
+    /// Local pods whose addresses the node agent reported directly. Their status in the API may lag behind.
     arrived: HashSet<ObjectKey>,
-    /// Each address of a node, with that of its ingress proxy in the same family.
+    /// Pairs of a node address and that node's ingress proxy address in the same IP family.
     proxies: BTreeSet<(IpAddr, IpAddr)>,
     proxy_ports: BTreeSet<(Protocol, u16)>,
     networks: HashMap<String, NodeNetwork>,
@@ -43,13 +43,13 @@ struct NodeNetwork {
     pod_cidrs: Vec<IpNet>,
 }
 
-/// The key of the pod that stands for cluster DNS. No real pod can have this name.
+/// The key of the synthetic pod that represents cluster DNS. No real pod can have this name.
 fn dns_key() -> ObjectKey {
     ObjectKey::new("kube-system", "kontiki:dns")
 }
 
 impl Cluster {
-    /// A pod appeared, changed or went away.
+    /// Adds, updates or removes a pod.
     pub fn put_pod(&mut self, key: &ObjectKey, manifest: Option<&Manifest>) -> bool {
         let mut pod = manifest.and_then(Pod::read);
         match (&mut pod, self.pods.get(key)) {
@@ -65,7 +65,7 @@ impl Cluster {
         put(&mut self.pods, key, pod)
     }
 
-    /// A pod of this node got its addresses. The API may not even have told us of the pod.
+    /// Records the addresses of a new local pod, which the watch may not have delivered yet.
     pub fn pod_arrived(&mut self, key: &ObjectKey, pod: Pod) -> bool {
         let pod = match self.pods.get(key) {
             Some(known) if known.uid == pod.uid => {
@@ -80,7 +80,7 @@ impl Cluster {
         is_taken_over | self.arrived.insert(key.clone()) | put(&mut self.pods, key, Some(pod))
     }
 
-    /// Lets policies name cluster DNS as they do elsewhere: as a pod of `kube-system` with the label `k8s-app: kube-dns`.
+    /// Lets policies select cluster DNS in the usual way: as a `kube-system` pod labeled `k8s-app: kube-dns`.
     pub fn put_dns(&mut self, address: IpAddr) {
         let pod = Pod {
             labels: Some([("k8s-app".to_owned(), "kube-dns".to_owned())].into()),
@@ -91,7 +91,8 @@ impl Cluster {
         self.pods.insert(dns_key(), pod);
     }
 
-    /// The address of cluster DNS, if the blocks cover a node's pod CIDR. In other clusters a DNS pod could be there.
+    /// Returns the cluster DNS address if `blocks` cover the entire pod CIDR of at least one node. In other
+    /// distributions, cluster DNS runs as a pod, so such an `ipBlock` could match it.
     pub fn dns_in(&self, blocks: &Ranges) -> &[IpAddr] {
         let mut cidrs = self.networks.values().flat_map(|network| &network.pod_cidrs);
         let is_covered =
@@ -99,7 +100,8 @@ impl Cluster {
         self.pods.get(&dns_key()).filter(|_| is_covered).map_or(&[], |dns| &dns.addresses)
     }
 
-    /// Records the pod CIDRs of these nodes, and lets policies name their ingress proxies as they name an ingress controller.
+    /// Records the nodes' pod CIDRs, and lets policies select their ingress proxies like ingress controller
+    /// pods.
     pub fn put_nodes<'a>(&mut self, nodes: impl Iterator<Item = &'a Node>) -> bool {
         let (mut proxies, mut networks) = (BTreeSet::new(), HashMap::new());
         for node in nodes {
@@ -116,7 +118,8 @@ impl Cluster {
         for (namespace, name) in PROXY_IDENTITIES {
             let labels = [("name", name), ("instance", name), ("component", "controller")];
             let labels = labels.map(|(key, value)| (format!("app.kubernetes.io/{key}"), value.to_owned()));
-            // No real pod or node can have this name. Pods of one node could not share addresses.
+            // No real pod or node can have this name. Use distinct node names, because pods on one node
+            // cannot share addresses.
             let name = format!("kontiki:{name}");
             let addresses = addresses.iter().copied().collect();
             let pod = Pod { labels: Some(labels.into()), node: name.clone(), addresses, ..Pod::default() };
@@ -129,22 +132,22 @@ impl Cluster {
         true
     }
 
-    /// The ingress proxy of this node listens on other ports.
+    /// Updates the ports on which the local ingress proxy listens.
     pub fn put_proxy_ports(&mut self, ports: BTreeSet<(Protocol, u16)>) -> bool {
         std::mem::replace(&mut self.proxy_ports, ports) != self.proxy_ports
     }
 
-    /// Each address of a node, with that of its ingress proxy.
+    /// Returns pairs of a node address and its ingress proxy address.
     pub fn proxies(&self) -> &BTreeSet<(IpAddr, IpAddr)> {
         &self.proxies
     }
 
-    /// Where the ingress proxy of this node listens.
+    /// Returns the ports on which the local ingress proxy listens.
     pub fn proxy_ports(&self) -> &BTreeSet<(Protocol, u16)> {
         &self.proxy_ports
     }
 
-    /// A namespace appeared, changed or went away.
+    /// Adds, updates or removes a namespace.
     pub fn put_namespace(&mut self, name: &str, labels: Option<Labels>) -> bool {
         let is_of_proxy = PROXY_IDENTITIES.iter().any(|(namespace, _)| *namespace == name);
         let labels = labels.or_else(|| {
@@ -153,17 +156,18 @@ impl Cluster {
         put(&mut self.namespaces, &name.to_owned(), labels)
     }
 
-    /// A policy appeared, changed or went away.
+    /// Adds, updates or removes a policy.
     pub fn put_policy(&mut self, key: &ObjectKey, policy: Option<&NetworkPolicy>) -> bool {
-        // A policy that says nothing closes its namespace to everybody.
+        // An empty policy denies all ingress traffic in its namespace.
         let read = |policy: &NetworkPolicy| {
             Policy::read(&key.namespace, policy.spec.as_ref().unwrap_or(&Default::default()))
         };
         put(&mut self.policies, key, policy.map(read))
     }
 
-    /// The pods that have addresses, by namespace. When two pods of a node show one address, the status of one is out of
-    /// date. The address is then that of the pod that arrived with it, or else of neither: nobody inherits another's rules.
+    /// Returns the pods that have addresses, by namespace. If two pods on a node report the same address, one
+    /// status is stale. The address then belongs to the pod reported by the node agent, or else to neither,
+    /// so that no pod inherits another's rules.
     pub fn addressed_pods(&self, own_node: &str) -> BTreeMap<&str, Vec<&Pod>> {
         let mut claims: HashMap<(&str, IpAddr), usize> = HashMap::new();
         for pod in self.pods.values() {
@@ -181,11 +185,12 @@ impl Cluster {
         pods
     }
 
-    /// The built-in network routes only its pod CIDRs to another node, so any other address that the node reports is not its pod's.
-    /// This depends on our own label, which the other node cannot change.
+    /// Whether a pod's reported addresses are plausible. With the built-in network, a remote pod's addresses
+    /// must be in its node's pod CIDRs. The check is enabled by this node's label, which the other node
+    /// cannot change.
     fn is_plausible(&self, pod: &Pod, own_node: &str) -> bool {
         let is_built_in = self.networks.get(own_node).is_some_and(|own| own.is_built_in);
-        // The stand-ins for DNS and the ingress proxy have no UID.
+        // The synthetic pods for DNS and the ingress proxy have no UID.
         if !is_built_in || pod.node == own_node || pod.uid.is_none() {
             return true;
         }
@@ -224,7 +229,7 @@ fn proxies_of(node: &Node) -> Vec<(IpAddr, IpAddr)> {
     let all = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
     let own: Vec<IpAddr> =
         all.filter(|one| one.type_ == "InternalIP").filter_map(|one| one.address.parse().ok()).collect();
-    // A node need not have an address in each family of its pods.
+    // A node may lack an address in one of its pods' IP families.
     let with_node = |proxy: IpAddr| {
         (own.iter().copied().find(|one| one.is_ipv4() == proxy.is_ipv4()).unwrap_or(proxy), proxy)
     };

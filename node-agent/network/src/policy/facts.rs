@@ -1,4 +1,5 @@
-//! What policies know of pods. Every node follows the pods of the whole cluster, and the API server shows it no more of them than this.
+//! The pod fields that policies need. Every node watches all pods in the cluster, so the API server exposes
+//! only these fields to it.
 
 use std::net::IpAddr;
 
@@ -9,12 +10,12 @@ use serde::Deserialize;
 
 use super::rules::Protocol;
 
-/// The resource under which the API server shows all pods to nodes, each as a [`Manifest`].
+/// The resource through which the API server exposes all pods to nodes, each as a [`Manifest`].
 pub fn resource() -> GroupVersionResource {
     GroupVersionResource::new("networking.kontiki.io", "v1", "podaddresses")
 }
 
-/// A pod as the API has it, reduced to what policies ask for.
+/// A Pod object, reduced to the fields that policies need.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Manifest {
@@ -70,24 +71,24 @@ impl Cached for Manifest {
     }
 }
 
-/// A pod that has, or will have, addresses of its own.
+/// A pod that has or will have its own IP addresses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Pod {
-    /// Tells it from earlier pods of its name.
+    /// Distinguishes the pod from earlier pods of the same name.
     pub uid: Option<String>,
-    /// Its labels.
+    /// The pod's labels.
     pub labels: Option<Labels>,
-    /// Where it runs.
+    /// The name of the pod's node.
     pub node: String,
-    /// Its addresses; none yet when it was just made.
+    /// The pod's IPs; empty until they are assigned.
     pub addresses: Vec<IpAddr>,
-    /// Ports with names.
+    /// The named container ports.
     pub ports: Vec<(String, Protocol, u16)>,
 }
 
 impl Pod {
-    /// `None` for pods that are not subject to policies: those in the node's own network, and those that have ended, whose
-    /// addresses may belong to others.
+    /// Converts a manifest. Returns `None` for pods not subject to policies: host-network pods, and
+    /// terminated pods, whose addresses may have been reused.
     pub fn read(manifest: &Manifest) -> Option<Self> {
         let Manifest { metadata, spec, status } = manifest;
         let status = status.clone().unwrap_or_default();

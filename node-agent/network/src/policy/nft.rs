@@ -1,4 +1,4 @@
-//! Writes rule sets, and differences between them, in the language of `nft -f`. Each text is one transaction.
+//! Renders rule sets, and diffs between them, as `nft -f` transactions.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,7 +12,8 @@ use super::{
 use crate::nftables::Transaction;
 pub use crate::nftables::removal;
 
-/// A transaction that makes the kernel hold `after`; empty when it does. It holds `before`, or nobody knows what.
+/// Returns a transaction that changes the kernel's rules from `before` to `after`, or an empty string if they
+/// are equal. `before` is `None` if the kernel's state is unknown.
 pub fn transaction(options: &Options, before: Option<&RuleSet>, after: &RuleSet) -> String {
     let table = &options.table;
     match before {
@@ -23,11 +24,13 @@ pub fn transaction(options: &Options, before: Option<&RuleSet>, after: &RuleSet)
     }
 }
 
-/// What is forwarded is judged, after the translation of services, so destinations are pods. Of a connection every packet is
-/// judged that goes the way of the first one, so a new policy ends connections too; answers pass. A node and its own pods always
-/// reach each other, but cluster DNS and the ingress proxy count as pods. What the proxy sends is judged after it got its address.
+/// Renders the base table. Forwarded packets are filtered after Service DNAT, so their destinations are pods.
+/// Every packet in a connection's original direction is checked, so a new policy also affects established
+/// connections; replies are allowed. Traffic between a node and its pods is always allowed, except that
+/// cluster DNS and the ingress proxy are treated as pods. The proxy's traffic is filtered after its SNAT.
 ///
-/// A pod that is not known has no rules, and is closed: a new one, or one that still runs after it was deleted by force.
+/// All traffic of unknown pods is dropped. These are new pods, and pods that still run after a force
+/// deletion.
 fn skeleton(
     Options { table, interface_group: group, dns_address: dns, proxy_user: user, .. }: &Options,
 ) -> String {
@@ -89,7 +92,7 @@ fn skeleton(
     )
 }
 
-/// What is named comes before who names it, and goes after it.
+/// Renders a diff. Sets and chains are added before their references and deleted after them.
 fn difference(table: &str, before: &RuleSet, after: &RuleSet) -> String {
     let mut writer = Transaction::new("inet", table);
     let nothing = BTreeSet::new();
@@ -131,7 +134,7 @@ fn difference(table: &str, before: &RuleSet, after: &RuleSet) -> String {
     writer.text
 }
 
-/// Addresses whose chain in `of` is another than in `against`.
+/// Adds or deletes the addresses whose chain in `of` differs from that in `against`.
 fn isolated(
     writer: &mut Transaction,
     verb: &str,
@@ -151,7 +154,8 @@ fn isolated(
     }
 }
 
-/// Addresses that are in `of` alone. A pod that reaches itself is never judged.
+/// Adds or deletes the pod addresses that are in `of` but not in `against`. A pod's traffic to itself is
+/// never filtered.
 fn pods(writer: &mut Transaction, verb: &str, of: &BTreeSet<IpAddr>, against: &BTreeSet<IpAddr>) {
     for (family, suffix) in FAMILIES {
         let changed = of.difference(against).filter(|address| Family::of(**address) == family);
@@ -175,7 +179,7 @@ fn set_type(set: &Set) -> String {
     }
 }
 
-/// A range of one is an error.
+/// Formats a range, or a single value if the bounds are equal, because nft rejects one-element ranges.
 fn range<T: PartialEq + std::fmt::Display>(first: &T, last: &T) -> String {
     if first == last { first.to_string() } else { format!("{first}-{last}") }
 }
@@ -191,7 +195,8 @@ fn element(element: &Element) -> String {
     }
 }
 
-/// Who is let through goes back to where the chain was entered, as the other side may be judged too.
+/// Renders a rule. Allowed packets `return` instead of being accepted, because the other pod's policies may
+/// also apply.
 fn rule_text(rule: &Rule, chain: &Chain, sets: &BTreeMap<String, Set>) -> String {
     let ports = match &rule.ports {
         Ports::Any => String::new(),

@@ -1,4 +1,4 @@
-//! Ranges of addresses: blocks without their exceptions, as few ranges that do not touch.
+//! Converts IP blocks with exceptions into a minimal list of disjoint address ranges.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -7,10 +7,10 @@ use k8s_openapi::api::networking::v1::IPBlock;
 
 use super::rules::Family;
 
-/// Numbers of the first and the last address.
+/// An inclusive range of addresses as integers.
 type Range = (u128, u128);
 
-/// All addresses of some blocks.
+/// The addresses covered by a list of IP blocks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Ranges {
     v4: Vec<Range>,
@@ -18,13 +18,14 @@ pub struct Ranges {
 }
 
 impl Ranges {
-    /// What is in at least one of the blocks. An exception counts only in its own block.
+    /// Computes the union of the blocks. An exception applies only to its own block.
     pub fn of<'a>(blocks: impl Iterator<Item = &'a IPBlock>) -> Self {
         let mut ranges = Self::default();
         for block in blocks {
             let Ok(cidr) = block.cidr.parse::<IpNet>() else { continue };
             let family = Family::of(cidr.addr());
-            // Without an exception that cannot be read, the block would allow more than was meant.
+            // Skip the whole `ipBlock` if an `except` entry is invalid. Skipping only that entry would allow
+            // more traffic than intended.
             let except = block.except.iter().flatten().map(|except| except.parse::<IpNet>());
             let Ok(except) = except.collect::<Result<Vec<_>, _>>() else { continue };
             let except =
@@ -38,7 +39,7 @@ impl Ranges {
         ranges
     }
 
-    /// Whether an address is in one of them.
+    /// Whether any range contains `address`.
     pub fn contains(&self, address: IpAddr) -> bool {
         let ranges = if address.is_ipv4() { &self.v4 } else { &self.v6 };
         let number = number(address);
@@ -46,7 +47,7 @@ impl Ranges {
         after > 0 && ranges[after - 1].1 >= number
     }
 
-    /// First and last addresses.
+    /// Iterates over the first and last address of each range.
     pub fn iter(&self) -> impl Iterator<Item = (IpAddr, IpAddr)> {
         let v4 = |number: u128| {
             IpAddr::V4(Ipv4Addr::from(u32::try_from(number).expect("it was made from an IPv4 address")))
@@ -75,7 +76,7 @@ fn range(cidr: IpNet) -> Range {
     (number(cidr.network()), number(cidr.broadcast()))
 }
 
-/// The same numbers in order, with ranges that overlap or touch made one.
+/// Sorts ranges and merges those that overlap or are adjacent.
 pub fn merged<T: Copy + Ord + Into<u128>>(mut ranges: Vec<(T, T)>) -> Vec<(T, T)> {
     ranges.sort_unstable();
     let mut merged: Vec<(T, T)> = Vec::with_capacity(ranges.len());
@@ -88,7 +89,7 @@ pub fn merged<T: Copy + Ord + Into<u128>>(mut ranges: Vec<(T, T)>) -> Vec<(T, T)
     merged
 }
 
-/// What is left of a range.
+/// Subtracts `except` from a range.
 fn without((first, last): Range, except: Vec<Range>) -> Vec<Range> {
     let mut left = Vec::new();
     let mut from = first;

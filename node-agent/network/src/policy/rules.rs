@@ -1,4 +1,4 @@
-//! What the kernel should hold for the policies that matter on this node: plain values.
+//! Data types for the desired policy rules of this node.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,23 +8,23 @@ use std::{
 use super::budget::Exceeded;
 pub use crate::{Family, proxy::plan::Protocol};
 
-/// Which side of a connection a policy is about.
+/// The traffic direction that a policy applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Direction {
-    /// To the pod.
+    /// Traffic to the pod.
     Ingress,
-    /// From the pod.
+    /// Traffic from the pod.
     Egress,
 }
 
-/// What the elements of a set are.
+/// The element type of a set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
-    /// Addresses of pods: they come and go.
+    /// Pod addresses, which change frequently.
     Addresses(Family),
-    /// Ranges of addresses: they are written in the policy.
+    /// Address ranges from the policy's IP blocks.
     Ranges(Family),
-    /// Addresses with protocol and port: where pods listen on a port of one name.
+    /// Tuples of address, protocol and port, resolved from named ports.
     Endpoints(Family),
     /// Ranges of ports.
     Ports,
@@ -35,45 +35,45 @@ pub enum Kind {
 pub enum Element {
     /// One address.
     Address(IpAddr),
-    /// From the first to the last.
+    /// An inclusive address range.
     Range(IpAddr, IpAddr),
-    /// Where a pod listens.
+    /// A pod's address, protocol and port.
     Endpoint(IpAddr, Protocol, u16),
-    /// From the first port to the last.
+    /// An inclusive port range.
     Ports(u16, u16),
 }
 
-/// A set of one kind. It is never empty.
+/// A non-empty set whose elements all have the same type.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Set {
-    /// The type of its elements.
+    /// The element type.
     pub kind: Kind,
-    /// What is in it.
+    /// The members of the set.
     pub elements: BTreeSet<Element>,
 }
 
-/// Ports that a rule lets through.
+/// The ports that a rule allows.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Ports {
-    /// All, and protocols without ports.
+    /// All ports, including protocols without ports.
     Any,
-    /// Those in the set of this name.
+    /// The ports in the named set.
     Set(Protocol, String),
-    /// From the first to the last.
+    /// An inclusive port range.
     Range(Protocol, u16, u16),
 }
 
-/// Lets traffic through.
+/// A rule that allows traffic.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Rule {
-    /// The name of a set that has the other side; anybody when there is none.
+    /// The name of the peer set; `None` matches any peer.
     pub set: Option<String>,
-    /// At the side that is connected to.
+    /// The destination ports.
     pub ports: Ports,
 }
 
 impl Rule {
-    /// The sets that it names.
+    /// Returns the names of the sets that the rule references.
     pub fn sets(&self) -> impl Iterator<Item = &String> {
         let ports = match &self.ports {
             Ports::Set(_, set) => Some(set),
@@ -83,30 +83,31 @@ impl Rule {
     }
 }
 
-/// What may reach some pods, or be reached by them; everything else is dropped.
+/// The traffic allowed to or from a group of pods. Everything else is dropped.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Chain {
-    /// Which of the two.
+    /// Whether the chain filters ingress or egress.
     pub direction: Direction,
-    /// One that matches is enough.
+    /// Traffic is allowed if any rule matches.
     pub rules: BTreeSet<Rule>,
 }
 
-/// What the kernel should hold.
+/// The desired kernel state for network policies.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RuleSet {
-    /// The cluster has policies. Otherwise there is no table, and packets pass as fast as they can.
+    /// Whether the cluster has any policies. If not, there is no table and no per-packet overhead.
     pub is_enforced: bool,
-    /// Addresses of the known pods of this node. Other pods of the node get no traffic.
+    /// Addresses of the known pods on this node. Traffic to any other local pod is blocked.
     pub pods: BTreeSet<IpAddr>,
-    /// Where the ingress proxy of this node listens.
+    /// The ports on which the local ingress proxy listens.
     pub proxy_ports: BTreeSet<(Protocol, u16)>,
-    /// Policies that allow nothing here, by namespace and name.
+    /// Policies that exceeded the budget and allow nothing on this node, by namespace and name.
     pub left_out: BTreeMap<(String, String), Exceeded>,
-    /// Sets by name. A name stands for what selects the elements, so it stays when pods come and go.
+    /// Sets by name. A name is derived from the selector, so it is stable as pods change.
     pub sets: BTreeMap<String, Set>,
-    /// Chains by name. A name stands for the rules, so a chain never changes, and pods with the same rules share it.
+    /// Chains by name. A name is derived from the rules, so chains are immutable and shared by pods with the
+    /// same rules.
     pub chains: BTreeMap<String, Chain>,
-    /// The chain that judges an address of this node. Known pods that are not here are open.
+    /// The chain for each isolated local address. Known pods without an entry are not isolated.
     pub isolated: BTreeMap<(Direction, IpAddr), String>,
 }

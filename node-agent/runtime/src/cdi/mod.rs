@@ -1,7 +1,7 @@
 //! The Container Device Interface: devices by name, such as `nvidia.com/gpu=0`.
 //!
-//! Vendors and DRA drivers write spec files that say what a container needs for each of their devices. The files are read whenever a container asks
-//! for a device, because drivers write them just before.
+//! Vendors and DRA drivers write spec files that describe what a container needs for each device. The files
+//! are reread whenever a container requests a device, because drivers write them just in time.
 //!
 //! ```text
 //! /etc/cdi, /var/run/cdi ──▶ registry: name to edits ──▶ edits: variables, device nodes, mounts, hooks, groups ──▶ OCI specification
@@ -18,13 +18,13 @@ use serde_json::Value;
 use crate::error::Result;
 use registry::Registry;
 
-/// Beginning of the annotations by which device plugins named devices before CRI had a field for them.
+/// Prefix of the annotations that device plugins used for CDI devices before CRI had a dedicated field.
 const ANNOTATION: &str = "cdi.k8s.io/";
 
 /// The RuntimeClass handler whose containers also request GPUs with `NVIDIA_VISIBLE_DEVICES`.
 pub const NVIDIA_HANDLER: &str = "nvidia";
 
-/// Adds the devices that a container asks for to its specification. Later directories win over earlier ones.
+/// Adds a container's requested devices to its OCI spec. Later directories take precedence.
 pub fn inject(
     document: &mut Value,
     config: &ContainerConfig,
@@ -33,7 +33,8 @@ pub fn inject(
 ) -> Result<()> {
     let gpus = if handler == NVIDIA_HANDLER { visible_gpus(document) } else { Vec::new() };
     let mut names = requested(config);
-    // CUDA images set the variable to `all`, which must not widen what a device plugin allocated.
+    // CUDA images set `NVIDIA_VISIBLE_DEVICES=all`, which must not grant more GPUs than a device plugin
+    // allocated.
     if !names.iter().any(|name| name.contains("nvidia.com/")) {
         names.extend(gpus.iter().map(String::as_str));
     }
@@ -52,7 +53,7 @@ fn visible_gpus(document: &Value) -> Vec<String> {
     ids.map(|id| format!("nvidia.com/gpu={}", id.trim_start_matches("nvidia.com/gpu="))).collect()
 }
 
-/// The names, each once.
+/// Returns the names of the requested CDI devices, without duplicates.
 fn requested(config: &ContainerConfig) -> Vec<&str> {
     let mut annotated: Vec<_> =
         config.annotations.iter().filter(|(key, _)| key.starts_with(ANNOTATION)).collect();

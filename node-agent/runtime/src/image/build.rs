@@ -1,6 +1,7 @@
-//! Assembling small images from files of this machine, without a registry and without a daemon.
+//! Builds small images from local files, without a registry or a daemon.
 //!
-//! The same recipe gives the same bytes, and so the same digests: times are zero and names sorted.
+//! Builds are reproducible: timestamps are zero and entries are sorted, so a recipe always yields the same
+//! digests.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -17,7 +18,7 @@ use super::reference::Reference;
 use super::store::digest_of;
 use crate::error::{Error, Result};
 
-/// Every applet that Debian's and Alpine's busybox have in common and that people type in a shell.
+/// Commonly used applets that both Debian's and Alpine's busybox provide.
 const BUSYBOX_APPLETS: &[&str] = &[
     "[",
     "awk",
@@ -114,32 +115,32 @@ const BUSYBOX_APPLETS: &[&str] = &[
 /// Port that the hello image listens on.
 pub const HELLO_PORT: u16 = 8080;
 
-/// One file of an image.
+/// The content of an entry in an image.
 #[derive(Clone, Debug)]
 pub enum Content {
     /// A directory.
     Directory,
-    /// Bytes.
+    /// A regular file with these contents.
     Bytes(Vec<u8>),
-    /// The bytes of a file of this machine.
+    /// A copy of a local file.
     Copy(PathBuf),
     /// A symbolic link with this target.
     Link(String),
 }
 
-/// What an image is to be made of.
+/// The definition of an image to build.
 #[derive(Clone, Debug)]
 pub struct Recipe {
-    /// Complete name, with a tag.
+    /// The full image name, including the tag.
     pub name: String,
-    /// Path in the image, without the leading slash, to content and mode.
+    /// The content and mode of each entry, keyed by its path without the leading slash.
     pub files: BTreeMap<String, (Content, u32)>,
-    /// How its containers are started.
+    /// The default settings for containers that run the image.
     pub defaults: Defaults,
 }
 
 impl Recipe {
-    /// An image with nothing in it.
+    /// Creates a recipe for an empty image.
     pub fn new(name: &str) -> Self {
         Self { name: name.into(), files: BTreeMap::new(), defaults: Defaults::default() }
     }
@@ -151,7 +152,7 @@ impl Recipe {
         self
     }
 
-    /// Adds everything below a directory of this machine. Devices and sockets are left out.
+    /// Adds a local directory tree. Devices, sockets and FIFOs are skipped.
     pub fn tree(mut self, directory: &Path) -> Result<Self> {
         let mut pending = vec![directory.to_path_buf()];
         while let Some(current) = pending.pop() {
@@ -181,8 +182,8 @@ impl Recipe {
         Ok(self)
     }
 
-    /// Busybox (a static one, such as Debian's `/bin/busybox` from busybox-static) with its applets, a root user and the
-    /// usual empty directories.
+    /// An image with busybox and its applets, a root user and the standard empty directories. `busybox` must
+    /// be statically linked, as in Debian's busybox-static.
     pub fn busybox(name: &str, busybox: &Path) -> Self {
         let mut recipe = Self::new(name)
             .file("bin/busybox", 0o755, Content::Copy(busybox.into()))
@@ -205,8 +206,8 @@ impl Recipe {
         recipe
     }
 
-    /// A web server on [`HELLO_PORT`] that answers `/` with its version and its host name, `/healthz` with `ok`, and
-    /// `/version` and `/hostname` with one word each. Ends at once when told to.
+    /// An image with a web server on [`HELLO_PORT`]. It serves its version and hostname at `/`, `ok` at
+    /// `/healthz`, and the individual values at `/version` and `/hostname`. It exits immediately on SIGTERM.
     pub fn hello(name: &str, version: &str, busybox: &Path) -> Self {
         let script = format!(
             "#!/bin/sh\n\
@@ -235,7 +236,7 @@ fn text(content: &str) -> Content {
     Content::Bytes(content.as_bytes().to_vec())
 }
 
-/// Writes the image as an OCI archive, which [`super::archive::import`] and every other runtime read.
+/// Writes the image as an OCI archive, readable by [`super::archive::import`] and by other runtimes.
 pub fn build(recipe: &Recipe, archive: &Path) -> Result<()> {
     let name = Reference::parse(&recipe.name)?;
     let layer = layer(recipe)?;

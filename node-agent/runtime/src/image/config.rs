@@ -1,5 +1,5 @@
-//! The documents of an image, as far as a runtime reads them. Field names are those of the OCI image
-//! specification, which Docker's own format shares.
+//! The subset of image metadata that the runtime reads. Field names follow the OCI image specification, and
+//! are the same in Docker's format.
 
 use std::collections::BTreeMap;
 
@@ -13,42 +13,42 @@ pub const INDEX: &str = "application/vnd.oci.image.index.v1+json";
 pub const CONFIG: &str = "application/vnd.oci.image.config.v1+json";
 /// Media type of a gzipped layer.
 pub const LAYER_GZIP: &str = "application/vnd.oci.image.layer.v1.tar+gzip";
-/// Annotation of an index entry that names the image.
+/// The index entry annotation that holds the image name.
 pub const REF_NAME: &str = "org.opencontainers.image.ref.name";
-/// Annotation of an index entry with the complete name, as containerd writes it.
+/// The index entry annotation in which containerd stores the full image name.
 pub const CONTAINERD_NAME: &str = "io.containerd.image.name";
 
-/// A pointer to a document or layer.
+/// An OCI content descriptor, which references a document or layer.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Descriptor {
-    /// What it is.
+    /// The media type of the content.
     #[serde(default)]
     pub media_type: String,
-    /// `sha256:...` of its bytes.
+    /// The digest of the content, as `sha256:...`.
     pub digest: String,
-    /// Its length in bytes.
+    /// The size of the content in bytes.
     #[serde(default)]
     pub size: u64,
-    /// For which machine, in an index.
+    /// The target platform, for entries in an index.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub platform: Option<Platform>,
-    /// Free text by key.
+    /// Arbitrary key-value metadata.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub annotations: BTreeMap<String, String>,
 }
 
-/// A kind of machine.
+/// A CPU architecture and operating system.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Platform {
-    /// Go's name of the processor.
+    /// The CPU architecture, as a `GOARCH` value.
     pub architecture: String,
-    /// Go's name of the operating system.
+    /// The operating system, as a `GOOS` value.
     pub os: String,
 }
 
 impl Platform {
-    /// This machine.
+    /// Returns this machine's platform.
     pub fn current() -> Self {
         let architecture = match std::env::consts::ARCH {
             "x86_64" => "amd64",
@@ -59,14 +59,14 @@ impl Platform {
         Self { architecture: architecture.into(), os: "linux".into() }
     }
 
-    /// Whether an image for `self` runs here.
+    /// Whether this platform matches the local machine.
     pub fn runs_here(&self) -> bool {
         let here = Self::current();
         self.architecture == here.architecture && self.os == here.os
     }
 }
 
-/// A list of manifests, for several machines or several names.
+/// An image index: a list of manifests for different platforms or names.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Index {
@@ -81,7 +81,7 @@ pub struct Index {
     pub manifests: Vec<Descriptor>,
 }
 
-/// What an image is made of.
+/// An image manifest, which references the configuration and the layers.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Manifest {
@@ -93,62 +93,62 @@ pub struct Manifest {
     pub media_type: String,
     /// The image configuration.
     pub config: Descriptor,
-    /// The layers, the lowest first.
+    /// The layers, base layer first.
     pub layers: Vec<Descriptor>,
 }
 
-/// The image configuration: how a container of it is started.
+/// The image configuration, which describes how to run the image.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct ImageConfig {
-    /// Go's name of the processor.
+    /// The CPU architecture, as a `GOARCH` value.
     #[serde(default)]
     pub architecture: String,
-    /// Go's name of the operating system.
+    /// The operating system, as a `GOOS` value.
     #[serde(default)]
     pub os: String,
-    /// When it was made.
+    /// The creation timestamp.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub created: Option<String>,
-    /// Defaults for its containers.
+    /// The default container settings.
     #[serde(default, deserialize_with = "nullable")]
     pub config: Defaults,
     /// Digests of the uncompressed layers.
     pub rootfs: RootFs,
 }
 
-/// Digests of the uncompressed layers, the lowest first.
+/// Digests of the uncompressed layers, base layer first.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct RootFs {
     /// Always `layers`.
     #[serde(rename = "type", default)]
     pub kind: String,
-    /// One for each layer.
+    /// The digest of each uncompressed layer.
     pub diff_ids: Vec<String>,
 }
 
-/// What a container of the image runs unless told otherwise.
+/// An image's default container settings.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct Defaults {
-    /// `user[:group]`, names or numbers.
+    /// The user, as `user[:group]` with names or numeric IDs.
     #[serde(default, deserialize_with = "nullable", skip_serializing_if = "String::is_empty")]
     pub user: String,
-    /// `NAME=value`.
+    /// Environment variables, as `NAME=value`.
     #[serde(default, deserialize_with = "nullable")]
     pub env: Vec<String>,
-    /// Program that arguments are appended to.
+    /// The command to which the arguments are appended.
     #[serde(default, deserialize_with = "nullable")]
     pub entrypoint: Vec<String>,
-    /// Arguments, or program and arguments without an entry point.
+    /// The default arguments, or the whole command if there is no entrypoint.
     #[serde(default, deserialize_with = "nullable")]
     pub cmd: Vec<String>,
-    /// Directory it starts in.
+    /// The initial working directory.
     #[serde(default, deserialize_with = "nullable", skip_serializing_if = "String::is_empty")]
     pub working_dir: String,
-    /// Signal that asks it to end; empty is SIGTERM.
+    /// The signal that stops the container. Empty means SIGTERM.
     #[serde(default, deserialize_with = "nullable", skip_serializing_if = "String::is_empty")]
     pub stop_signal: String,
-    /// `port/protocol` it listens on, for information.
+    /// The exposed ports, as `port/protocol`. Informational only.
     #[serde(default, deserialize_with = "nullable", skip_serializing_if = "BTreeMap::is_empty")]
     pub exposed_ports: BTreeMap<String, serde_json::Value>,
     /// Paths that become volumes of each container.

@@ -1,7 +1,8 @@
-//! Directories that a layer uses without listing them.
+//! Implicit directories: parent directories that have no entry of their own in a layer archive.
 //!
-//! overlayfs shows the attributes of the topmost directory, so a layer with only `tmp/file` would make `/tmp` writable only by root.
-//! Layers are unpacked concurrently, so these directories inherit their owner and mode once the image is complete.
+//! overlayfs shows the attributes of the topmost directory, so a layer with only `tmp/file` would make `/tmp`
+//! writable only by root. Layers are unpacked concurrently, so these directories inherit their owner and mode
+//! once the image is complete.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -15,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::{Error, Result};
 use crate::limits::LAYER_IMPLICIT_DIRECTORIES_MAX;
 
-/// The unlisted directories of one layer, ordered by depth.
+/// A layer's implicit directories, ordered by depth.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImplicitDirectories(BTreeSet<(usize, String)>);
 
@@ -33,7 +34,8 @@ impl ImplicitDirectories {
         }
     }
 
-    /// Copies their owner and mode from the nearest of the `lower` layers, which are listed lowest first. Idempotent.
+    /// Copies each directory's owner and mode from the nearest of the `lower` layers, which are listed lowest
+    /// first. Idempotent.
     pub fn inherit(&self, layer: &Path, lower: &[PathBuf]) -> Result<()> {
         for (_, path) in &self.0 {
             let mut candidates = lower.iter().rev().map(|root| open(root, path));
@@ -66,6 +68,6 @@ fn copy_attributes(from: &File, to: &File) -> io::Result<()> {
     }
     fchown(to, Some(wanted.uid()), Some(wanted.gid()))?;
     to.set_permissions(wanted.permissions())?;
-    // The layer may already be recorded as flushed.
+    // Fsync here, because the layer may already be recorded as flushed.
     to.sync_all()
 }

@@ -1,17 +1,17 @@
-//! Images: what they are called, where they are kept, how they get here.
+//! Image references, storage, imports and pulls.
 //!
-//! | module | what it knows |
+//! | module | responsibility |
 //! |---|---|
 //! | [`mod@reference`] | names: `busybox` is `docker.io/library/busybox:latest` |
-//! | [`config`] | the documents of an image: manifest, index, configuration |
-//! | [`store`] | the directory: documents by digest, unpacked layers by chain, names |
-//! | [`unpack`] | a layer archive becomes an overlay directory, whiteouts and all |
+//! | [`config`] | image metadata: manifest, index, configuration |
+//! | [`store`] | on-disk storage: documents by digest, unpacked layers by chain ID, names |
+//! | [`unpack`] | extracting a layer into an overlayfs directory, including whiteouts |
 //! | [`implicit`] | the owner and mode of directories that a layer does not list |
 //! | [`archive`] | importing OCI archives and `docker save` files |
-//! | [`pull`] | fetching an image: which layers are missing, and who downloads them |
+//! | [`pull`] | pulling an image, and sharing downloads of missing layers |
 //! | [`registries`] | `registries.yaml`: mirrors, credentials and certificates |
-//! | `registry`, `tls` | the requests to one registry |
-//! | [`progress`] | how far that is |
+//! | `registry`, `tls` | the registry HTTP client |
+//! | [`progress`] | pull progress |
 //! | [`build`] | assembling an image from files, offline |
 
 pub mod archive;

@@ -1,12 +1,13 @@
-//! Linux security modules: the kernel's access control besides owners and capabilities.
+//! Linux security modules, which add mandatory access control to file permissions and capabilities.
 //!
-//! | module | is |
+//! | module | responsibility |
 //! |---|---|
-//! | [`apparmor`] | which profile a container gets, and the default one |
-//! | [`selinux`] | which labels a container gets |
-//! | [`relabel`] | giving a label to the files of a volume |
+//! | [`apparmor`] | profile selection, and the default profile |
+//! | [`selinux`] | label selection |
+//! | [`relabel`] | relabeling the files in a volume |
 //!
-//! Whoever asks for what this node could enforce and does not gets no container, and the reason. It would otherwise run unprotected.
+//! If this node cannot enforce a requested protection, container creation fails with the reason, instead of
+//! running the container unprotected.
 
 pub mod apparmor;
 pub mod relabel;

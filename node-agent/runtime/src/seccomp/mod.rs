@@ -1,12 +1,13 @@
-//! Which system calls a container may make (seccomp).
+//! System call filtering with seccomp.
 //!
-//! A [`Profile`] is what people write, in the words of the OCI runtime specification. [`compile`](Filter::of) makes a [`Filter`] of it, a program
-//! for the kernel, without any library in C. The shim installs it at the last moment before a program runs (see `shim::process`).
+//! A [`Profile`] uses the format of the OCI runtime specification. [`Filter::of`] compiles it to a BPF
+//! [`Filter`] without libseccomp. The shim installs the filter just before executing the container's command
+//! (see `shim::process`).
 //!
-//! | file | what it is |
+//! | file | contents |
 //! |---|---|
-//! | `data/syscalls.txt` | the numbers of calls on each architecture |
-//! | `data/default.txt` | the profile `RuntimeDefault` |
+//! | `data/syscalls.txt` | system call numbers for each architecture |
+//! | `data/default.txt` | the `RuntimeDefault` profile |
 
 mod compile;
 mod default;

@@ -1,76 +1,77 @@
-//! Profiles as people write them: the section `linux.seccomp` of the OCI runtime specification, which is also what a `Localhost` profile's file has.
+//! The seccomp profile format: the `linux.seccomp` section of the OCI runtime specification, also used for
+//! `Localhost` profile files.
 
 use serde::{Deserialize, Serialize};
 
-/// A profile.
+/// A seccomp profile.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Profile {
-    /// For calls that no rule names.
+    /// The action for system calls that match no rule.
     pub default_action: Action,
-    /// The error of the default action, if it is one.
+    /// The errno for the default action, if it returns one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub default_errno_ret: Option<u32>,
-    /// Architectures besides the machine's own, such as `SCMP_ARCH_X86`.
+    /// Architectures to allow in addition to the native one, such as `SCMP_ARCH_X86`.
     pub architectures: Option<Vec<String>>,
-    /// Flags of the kernel's call, such as `SECCOMP_FILTER_FLAG_LOG`.
+    /// Flags for `seccomp(2)`, such as `SECCOMP_FILTER_FLAG_LOG`.
     pub flags: Option<Vec<String>>,
     /// The rules.
     pub syscalls: Option<Vec<Rule>>,
 }
 
-/// What happens to some calls.
+/// A rule that assigns an action to a set of system calls.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Rule {
-    /// Which.
+    /// The system call names.
     pub names: Vec<String>,
-    /// What happens.
+    /// The action to take on a match.
     pub action: Action,
-    /// The error, if it is one.
+    /// The errno for the action, if it returns one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub errno_ret: Option<u32>,
-    /// Only if all of these hold. Several about the same argument are alternatives.
+    /// Argument conditions, which must all hold. Multiple conditions on the same argument are alternatives.
     pub args: Option<Vec<Condition>>,
 }
 
-/// A condition about an argument.
+/// A condition on a system call argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Condition {
-    /// Which argument, from 0.
+    /// The zero-based argument index.
     pub index: u32,
-    /// What it is compared with; the mask for [`Operator::MaskedEqual`].
+    /// The value to compare with, or the mask for [`Operator::MaskedEqual`].
     pub value: u64,
-    /// What the masked argument is compared with.
+    /// The expected value of the masked argument.
     #[serde(default)]
     pub value_two: u64,
-    /// How.
+    /// The comparison operator.
     pub op: Operator,
 }
 
-/// What happens to a call.
+/// The action to take for a system call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Action {
-    /// It is made.
+    /// Allows the call.
     #[serde(rename = "SCMP_ACT_ALLOW")]
     Allow,
-    /// It is made, and logged.
+    /// Allows and logs the call.
     #[serde(rename = "SCMP_ACT_LOG")]
     Log,
-    /// It fails.
+    /// Fails the call with an errno.
     #[serde(rename = "SCMP_ACT_ERRNO")]
     Errno,
-    /// A tracer decides.
+    /// Passes the call to a ptrace tracer.
     #[serde(rename = "SCMP_ACT_TRACE")]
     Trace,
-    /// The thread gets SIGSYS.
+    /// Sends SIGSYS to the thread.
     #[serde(rename = "SCMP_ACT_TRAP")]
     Trap,
-    /// The thread ends.
+    /// Kills the thread.
     #[serde(rename = "SCMP_ACT_KILL", alias = "SCMP_ACT_KILL_THREAD")]
     KillThread,
-    /// The process ends.
+    /// Kills the process.
     #[serde(rename = "SCMP_ACT_KILL_PROCESS")]
     KillProcess,
 }
@@ -78,25 +79,25 @@ pub enum Action {
 /// How an argument is compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Operator {
-    /// Another number.
+    /// `argument != value`.
     #[serde(rename = "SCMP_CMP_NE")]
     NotEqual,
-    /// Less.
+    /// `argument < value`.
     #[serde(rename = "SCMP_CMP_LT")]
     Less,
-    /// Less, or the same.
+    /// `argument <= value`.
     #[serde(rename = "SCMP_CMP_LE")]
     LessOrEqual,
-    /// The same.
+    /// `argument == value`.
     #[serde(rename = "SCMP_CMP_EQ")]
     Equal,
-    /// More, or the same.
+    /// `argument >= value`.
     #[serde(rename = "SCMP_CMP_GE")]
     GreaterOrEqual,
-    /// More.
+    /// `argument > value`.
     #[serde(rename = "SCMP_CMP_GT")]
     Greater,
-    /// The same in some of its bits.
+    /// `(argument & value) == value_two`.
     #[serde(rename = "SCMP_CMP_MASKED_EQ")]
     MaskedEqual,
 }

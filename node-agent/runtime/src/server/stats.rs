@@ -1,4 +1,4 @@
-//! Usage of containers and pods.
+//! Resource usage statistics for containers and pods.
 
 use std::fs;
 use std::sync::Arc;
@@ -18,18 +18,18 @@ use crate::limits::{WALK_AGE_MAX, WALK_ALWAYS_INODES_MAX, WALK_DISK_PERCENT};
 use crate::sys::cgroup::Usage;
 use crate::sys::files;
 
-/// What a look at all files of a writable layer has found.
+/// The disk usage found by walking a writable layer.
 #[derive(Clone, Copy, Debug)]
 pub struct Walk {
     at: Instant,
-    /// Free blocks and inodes of the disk when it began.
+    /// The disk's free blocks and inodes when the walk started.
     free: [u64; 2],
     bytes: u64,
     inodes: u64,
 }
 
 impl Walk {
-    /// Whether it stands in for a new one.
+    /// Whether this result can be reused instead of walking again.
     fn is_reusable(&self, now: Instant, free: [u64; 2]) -> bool {
         let is_alike = |(then, now): (u64, u64)| then.abs_diff(now) <= then / 100 * WALK_DISK_PERCENT;
         self.inodes > WALK_ALWAYS_INODES_MAX
@@ -43,20 +43,20 @@ fn value(value: u64) -> Option<UInt64Value> {
 }
 
 impl Container {
-    /// Blocks. Callers that come at once wait for one walk.
+    /// Returns the writable layer's disk usage. Blocks the calling thread. Concurrent callers share one walk.
     fn walk(&self) -> Walk {
         let mut last = self.last_walk.lock();
         let free = rustix::fs::statvfs(&self.directory).map_or([0; 2], |disk| [disk.f_bfree, disk.f_ffree]);
         if let Some(walk) = last.filter(|walk| walk.is_reusable(Instant::now(), free)) {
             return walk;
         }
-        // What it writes to the volumes of its image counts towards its limit, too.
+        // Writes to the image's `VOLUME`s also count toward the container's limit.
         let [root, volumes] =
             ["upper", super::record::ANONYMOUS_VOLUMES].map(|name| files::usage(&self.directory.join(name)));
         *last.insert(Walk { at: Instant::now(), free, bytes: root.0 + volumes.0, inodes: root.1 + volumes.1 })
     }
 
-    /// Processor time per second of time since the last look, in nanoseconds.
+    /// Returns the average CPU usage since the last sample, in nanocores.
     fn nano_cores(&self, now: i64, cpu_ns: u64) -> Option<UInt64Value> {
         let last = self.last_usage.lock().replace((now, cpu_ns));
         let (then, before) = last?;
@@ -67,7 +67,7 @@ impl Container {
 }
 
 impl Runtime {
-    /// Usage of one container.
+    /// Returns the resource usage of a container.
     pub async fn container_stats(&self, container: &Arc<Container>) -> Result<ContainerStats> {
         let upper = container.directory.join("upper");
         let walked = Arc::clone(container);
@@ -93,7 +93,7 @@ impl Runtime {
         })
     }
 
-    /// Usage of a pod and its containers.
+    /// Returns the resource usage of a pod and its containers.
     pub async fn sandbox_stats(&self, sandbox: &Arc<Sandbox>) -> Result<PodSandboxStats> {
         let mut containers = Vec::new();
         for container in self.containers_of(&sandbox.id) {
@@ -142,7 +142,7 @@ fn memory(timestamp: i64, usage: &Usage) -> MemoryUsage {
     }
 }
 
-/// The shim lives in the pod's network namespace, so its view of the interfaces is the pod's.
+/// Reads the pod's interface counters through the shim, which runs in the pod's network namespace.
 fn network(timestamp: i64, shim: u32) -> NetworkUsage {
     let table = fs::read_to_string(format!("/proc/{shim}/net/dev")).unwrap_or_default();
     let interfaces = interfaces(&table);

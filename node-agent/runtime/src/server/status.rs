@@ -1,4 +1,4 @@
-//! What CRI calls sandboxes and containers.
+//! Converts sandboxes and containers to CRI status types.
 
 use std::collections::HashMap;
 
@@ -18,7 +18,7 @@ impl Sandbox {
         if self.is_ready() { PodSandboxState::SandboxReady } else { PodSandboxState::SandboxNotready }
     }
 
-    /// One row of a list.
+    /// Returns the sandbox's entry for `ListPodSandbox`.
     pub fn summary(&self) -> PodSandbox {
         let record = self.record.lock().clone();
         PodSandbox {
@@ -32,7 +32,7 @@ impl Sandbox {
         }
     }
 
-    /// Everything CRI asks about it.
+    /// Returns the sandbox's CRI status.
     pub fn status(&self) -> PodSandboxStatus {
         let record = self.record.lock().clone();
         let mut addresses = record.addresses.iter().map(ToString::to_string);
@@ -55,7 +55,7 @@ impl Sandbox {
         }
     }
 
-    /// Whether a list with this filter has it.
+    /// Whether the sandbox matches a list filter.
     pub fn matches(&self, filter: &PodSandboxFilter) -> bool {
         self.id.starts_with(&filter.id)
             && filter.state.as_ref().is_none_or(|state| state.state == self.cri_state() as i32)
@@ -73,7 +73,7 @@ impl Container {
         }
     }
 
-    /// One row of a list.
+    /// Returns the container's entry for `ListContainers`.
     pub fn summary(&self) -> proto::cri::Container {
         proto::cri::Container {
             id: self.id.clone(),
@@ -89,7 +89,7 @@ impl Container {
         }
     }
 
-    /// Everything CRI asks about it.
+    /// Returns the container's CRI status.
     pub fn status(&self) -> ContainerStatus {
         let state = self.state.borrow().clone();
         let exited = state.as_ref().filter(|state| state.phase == Phase::Exited);
@@ -137,7 +137,7 @@ impl Container {
         }
     }
 
-    /// What a verbose status adds.
+    /// Returns the `info` map of a verbose status.
     pub fn details(&self) -> HashMap<String, String> {
         let state = self.state.borrow();
         let pid = state.as_ref().map_or(0, |state| state.pid);
@@ -147,7 +147,7 @@ impl Container {
         HashMap::from([("info".to_string(), details.to_string())])
     }
 
-    /// Whether a list with this filter has it.
+    /// Whether the container matches a list filter.
     pub fn matches(&self, filter: &ContainerFilter) -> bool {
         self.id.starts_with(&filter.id)
             && self.sandbox.starts_with(&filter.pod_sandbox_id)
@@ -156,7 +156,7 @@ impl Container {
     }
 }
 
-/// The words kubelets know.
+/// Returns the termination reason that the kubelet expects.
 fn reason(state: &State) -> &'static str {
     match (state.exit_code, state.oom_killed) {
         _ if state.start_error.is_some() => "StartError",
@@ -166,13 +166,13 @@ fn reason(state: &State) -> &'static str {
     }
 }
 
-/// Whether every label of the selector is there.
+/// Whether `labels` contains every entry of `selector`.
 pub fn has_labels(labels: &HashMap<String, String>, selector: &HashMap<String, String>) -> bool {
     selector.iter().all(|(key, value)| labels.get(key) == Some(value))
 }
 
 impl Runtime {
-    /// Tells subscribers of events that something happened to a container or (when the ids are equal) a sandbox.
+    /// Publishes an event for a container, or for a sandbox if both IDs are equal.
     pub(super) fn announce(&self, id: &str, sandbox: &str, kind: ContainerEventType) {
         if self.events.receiver_count() == 0 {
             return;
@@ -189,7 +189,7 @@ impl Runtime {
                 .map(|container| container.status())
                 .collect(),
         };
-        // The last subscriber may just have left.
+        // The last subscriber may have just disconnected.
         let _ = self.events.send(event);
     }
 }

@@ -1,4 +1,4 @@
-//! The log file of a container, in the format that kubelets read.
+//! Writes a container's log file in the CRI log format.
 //!
 //! ```text
 //! 2026-01-02T03:04:05.000000006Z stdout F a complete line
@@ -12,16 +12,17 @@ use std::path::PathBuf;
 use crate::error::{Error, Result};
 use crate::limits::LOG_LINE_BYTES_MAX;
 
-/// Which output a line came from.
+/// The output stream of a log line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Source {
-    /// Standard output, and everything of a terminal.
+    /// Standard output, or all output from a terminal.
     Stdout,
     /// Standard error.
     Stderr,
 }
 
-/// One log file. Output is never held back for it: what cannot be written, as on a full disk, is lost.
+/// A container log file. It never blocks output: data that cannot be written, for example on a full disk, is
+/// dropped.
 #[derive(Debug)]
 pub struct Log {
     path: PathBuf,
@@ -37,7 +38,7 @@ impl Log {
         Ok(Self { path, file, unfinished: [Vec::new(), Vec::new()], failing: false })
     }
 
-    /// Opens the path again, after the file was renamed.
+    /// Reopens the path after log rotation.
     pub fn reopen(&mut self) -> Result<()> {
         self.file = open(&self.path)?;
         Ok(())
@@ -63,7 +64,7 @@ impl Log {
         self.write(&text);
     }
 
-    /// Writes the last line, if it had no end: as a part, so that readers add none.
+    /// Flushes an unterminated last line as a partial entry, so that readers do not add a newline.
     pub fn finish(&mut self, source: Source, now: &str) {
         let line = std::mem::take(&mut self.unfinished[source as usize]);
         if !line.is_empty() {

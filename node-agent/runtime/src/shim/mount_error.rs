@@ -1,6 +1,7 @@
 //! Recovers the path and cause of a failed mount.
 //!
-//! libcontainer mounts in a forked process, which reports only "failed to prepare rootfs". It writes the details to the shim's log.
+//! libcontainer mounts in a forked process, which reports only "failed to prepare rootfs". It writes the
+//! details to the shim's log.
 
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
@@ -12,7 +13,8 @@ use crate::error::{Error, Result};
 use crate::limits::MOUNT_ERROR_LOG_BYTES_MAX;
 use crate::sys::{files, now_ns};
 
-/// Adds to `error` what libcontainer wrote to `log` after byte `offset`, if that describes a failed mount.
+/// Replaces `error` with the details of a failed mount, if libcontainer logged one after byte `offset` of
+/// `log`.
 pub fn explain(error: Error, log: &Path, offset: u64) -> Error {
     let mut bytes = Vec::new();
     let read = File::open(log).and_then(|mut file| {
@@ -22,9 +24,10 @@ pub fn explain(error: Error, log: &Path, offset: u64) -> Error {
     read.ok().and_then(|_| describe(&String::from_utf8_lossy(&bytes))).map_or(error, Error::Shim)
 }
 
-/// Records a container that libcontainer could not set up as exited.
+/// Marks a container as exited after libcontainer failed to set it up.
 ///
-/// containerd runs into these errors only when it starts a container, so the pod's restart policy applies to them.
+/// The failure is recorded as a start error to match containerd. There, these errors occur only when the
+/// container is started, so the pod's restart policy applies to them.
 pub fn record_start_error(id: String, bundle: &Path, why: &str) -> Result<()> {
     let now = now_ns();
     let state = State {

@@ -1,4 +1,4 @@
-//! A byte stream inside the binary messages of a WebSocket, as kubectl tunnels SPDY.
+//! Tunnels a byte stream through binary WebSocket messages, as kubectl does for SPDY.
 
 use futures::{SinkExt, StreamExt};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
@@ -7,7 +7,7 @@ use tokio_tungstenite::tungstenite::Message;
 
 use crate::limits::STREAM_FRAME_BYTES_MAX;
 
-/// The byte stream, and the work that moves bytes between it and the WebSocket.
+/// Returns the byte stream, and the future that copies data between it and the WebSocket.
 pub fn tunnel<S>(socket: WebSocketStream<S>) -> (DuplexStream, impl Future<Output = ()>)
 where
     S: AsyncRead + AsyncWrite + Unpin,
@@ -27,7 +27,7 @@ async fn pump<S: AsyncRead + AsyncWrite + Unpin>(socket: WebSocketStream<S>, far
                 break;
             }
         }
-        // The client may be gone.
+        // The client may have disconnected.
         let _ = to_client.send(Message::Close(None)).await;
     };
     let inward = async {
@@ -42,7 +42,7 @@ async fn pump<S: AsyncRead + AsyncWrite + Unpin>(socket: WebSocketStream<S>, far
                 Message::Text(_) | Message::Ping(_) | Message::Pong(_) | Message::Frame(_) => {}
             }
         }
-        // Tells the session that the client is gone.
+        // Signal EOF to the session.
         let _ = writer.shutdown().await;
     };
     tokio::join!(outward, inward);

@@ -1,9 +1,9 @@
 //! Cgroups, v1 and v2.
 //!
-//! Control groups, both layouts: one tree (v2) or a tree for each controller (v1, and the hybrid of both).
+//! Supports both the unified hierarchy (v2) and per-controller hierarchies (v1 and hybrid).
 //!
-//! Containers' own groups are made by the container library. Here are the groups of pods and shims around
-//! them, the figures read from all of them, and changes of limits while they run.
+//! libcontainer creates the container cgroups. This module manages the pod and shim cgroups, reads usage
+//! statistics, and updates limits at run time.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -19,35 +19,35 @@ use crate::limits::CGROUP_CREATE_ATTEMPTS_MAX;
 /// How control groups are mounted on this machine.
 #[derive(Clone, Debug)]
 pub enum Layout {
-    /// Version 2: all controllers in one tree.
+    /// cgroup v2: all controllers in one hierarchy.
     Unified(PathBuf),
-    /// Version 1: controller (or `name=systemd`) to the root of its tree.
+    /// cgroup v1: the mount point of each controller (or `name=systemd`).
     PerController(BTreeMap<String, PathBuf>),
 }
 
-/// Usage of one control group.
+/// The resource usage of a cgroup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// Processor time, in nanoseconds.
+    /// CPU time, in nanoseconds.
     pub cpu_ns: u64,
-    /// Memory charged, in bytes.
+    /// Memory charged to the cgroup, in bytes.
     pub memory_bytes: u64,
     /// Memory that cannot be reclaimed without swapping, in bytes: charged minus inactive file pages.
     pub working_set_bytes: u64,
     /// Anonymous memory, in bytes.
     pub rss_bytes: u64,
-    /// Limit, in bytes; 0 is none.
+    /// The memory limit in bytes, or 0 if unlimited.
     pub memory_limit_bytes: u64,
     /// Page faults.
     pub page_faults: u64,
-    /// Page faults that needed the disk.
+    /// Page faults that required disk I/O.
     pub major_page_faults: u64,
-    /// Processes and threads.
+    /// Number of processes and threads.
     pub pids: u64,
 }
 
 impl Layout {
-    /// Reads it from the mount table.
+    /// Detects the layout from the mount table.
     pub fn detect() -> Result<Self> {
         let table = fs::read_to_string("/proc/self/mountinfo")
             .map_err(Error::file("reading", "/proc/self/mountinfo"))?;
@@ -79,12 +79,12 @@ impl Layout {
         }
     }
 
-    /// Whether this is version 2.
+    /// Whether the host uses cgroup v2.
     pub fn is_unified(&self) -> bool {
         matches!(self, Self::Unified(_))
     }
 
-    /// Where each controller's tree is mounted; none on version 2.
+    /// Returns the mount points of the v1 hierarchies. Empty on v2.
     pub fn controller_trees(&self) -> Vec<PathBuf> {
         match self {
             Self::Unified(_) => Vec::new(),
@@ -92,7 +92,7 @@ impl Layout {
         }
     }
 
-    /// The group's directory for a controller, if that controller exists here.
+    /// Returns the cgroup's directory for a controller, or `None` if the controller is unavailable.
     fn directory(&self, controller: &str, group: &str) -> Option<PathBuf> {
         let relative = group.trim_start_matches('/');
         match self {
@@ -101,7 +101,7 @@ impl Layout {
         }
     }
 
-    /// Every directory that is this group, one for each tree.
+    /// Returns the cgroup's directory in each hierarchy.
     fn directories(&self, group: &str) -> Vec<PathBuf> {
         let relative = group.trim_start_matches('/');
         match self {
@@ -115,8 +115,8 @@ impl Layout {
         }
     }
 
-    /// Creates a group with its parents. New parents on v1 inherit the processor set, which is empty otherwise;
-    /// on v2 they hand their controllers down.
+    /// Creates a cgroup and its parents. On v1, new cgroups inherit the parent's cpuset, which would
+    /// otherwise be empty. On v2, each parent enables its controllers for its children.
     pub fn create(&self, group: &str) -> Result<()> {
         restart_if_parent_is_removed(|| self.create_once(group))
     }
@@ -133,7 +133,8 @@ impl Layout {
         }
     }
 
-    /// Moves a process into a group, in every tree that has it. The library makes those of containers only for the controllers that it uses.
+    /// Moves a process into a cgroup in every hierarchy where it exists. libcontainer creates container
+    /// cgroups only for the controllers that it uses.
     pub fn join(&self, group: &str, pid: u32) -> Result<()> {
         let mut joined = false;
         for directory in self.directories(group).into_iter().filter(|directory| directory.is_dir()) {
@@ -144,14 +145,15 @@ impl Layout {
         if joined { Ok(()) } else { Err(Error::State(format!("there is no cgroup {group:?}"))) }
     }
 
-    /// Makes the group of a container, with the rules for devices of its specification. On version 1 the container library does it.
+    /// On v2, creates a container's cgroup and applies its OCI device rules. On v1, libcontainer does this.
     pub fn create_with_devices(&self, group: &str, rules: &serde_json::Value) -> Result<()> {
         let Self::Unified(root) = self else { return Ok(()) };
         self.create(group)?;
         super::devices::limit(&root.join(group.trim_start_matches('/')), rules)
     }
 
-    /// Revokes access to the host's console, which the container library always grants on version 1, unless the rules allow it.
+    /// Revokes access to the host's console, which libcontainer always grants on v1, unless the rules allow
+    /// it.
     pub fn deny_console(&self, group: &str, rules: &serde_json::Value) -> Result<()> {
         let is_allowed = rules.as_array().into_iter().flatten().any(|rule| {
             rule["allow"] == true && (rule["type"].is_null() || (rule["major"] == 5 && rule["minor"] == 1))
@@ -164,29 +166,29 @@ impl Layout {
         }
     }
 
-    /// Removes a group and the groups below it, if no process is left in them. That it is not there is success.
+    /// Removes a cgroup and its descendants, which must have no processes. Succeeds if it does not exist.
     pub fn remove(&self, group: &str) -> Result<()> {
         if group.trim_matches('/').is_empty() {
-            // That of a pod whose making was interrupted before it had one; the root is everybody's.
+            // The path is empty if pod creation was interrupted early. Never remove the root cgroup.
             return Ok(());
         }
         self.directories(group).iter().try_for_each(|directory| remove_tree(directory))
     }
 
-    /// Removes empty parents of a group, up to but not including `top`.
+    /// Removes a cgroup's empty ancestors, up to but not including `top`.
     pub fn remove_empty_parents(&self, group: &str, top: &str) {
         let mut current = Path::new(group).parent();
         while let Some(parent) = current.filter(|parent| parent.starts_with(top) && *parent != Path::new(top))
         {
             for directory in self.directories(&parent.to_string_lossy()) {
-                // Busy means another pod lives below it.
+                // Fails with `EBUSY` if another pod uses the parent.
                 let _ = fs::remove_dir(directory);
             }
             current = parent.parent();
         }
     }
 
-    /// Processes in a group and in the groups below it.
+    /// Returns the PIDs in a cgroup and its descendants.
     pub fn processes(&self, group: &str) -> Vec<u32> {
         let mut pids = Vec::new();
         for directory in self.directories(group) {
@@ -197,14 +199,14 @@ impl Layout {
         pids
     }
 
-    /// Lets everything in a group run on that was frozen: a frozen process of version 1 does not even die.
+    /// Thaws a cgroup and its descendants. On v1, a frozen process does not exit even on SIGKILL.
     pub fn thaw(&self, group: &str) {
         if let (Self::PerController(_), Some(directory)) = (self, self.directory("freezer", group)) {
             thaw_tree(&directory);
         }
     }
 
-    /// Sends SIGKILL to everything in a group.
+    /// Sends SIGKILL to all processes in a cgroup.
     pub fn kill(&self, group: &str) {
         if let Self::Unified(root) = self
             && fs::write(root.join(group.trim_start_matches('/')).join("cgroup.kill"), "1").is_ok()
@@ -213,14 +215,14 @@ impl Layout {
         }
         for pid in self.processes(group) {
             if let Some(pid) = i32::try_from(pid).ok().and_then(rustix::process::Pid::from_raw) {
-                // A process that is gone already is what was wanted.
+                // The process may have exited already.
                 let _ = rustix::process::kill_process(pid, rustix::process::Signal::KILL);
             }
         }
         self.thaw(group);
     }
 
-    /// Whether the kernel killed a process of this group for lack of memory.
+    /// Whether a process in this cgroup was OOM-killed.
     pub fn was_oom_killed(&self, group: &str) -> bool {
         let file = if self.is_unified() { "memory.events" } else { "memory.oom_control" };
         self.directory("memory", group)
@@ -228,7 +230,7 @@ impl Layout {
             .is_some_and(|keys| keys.get("oom_kill").is_some_and(|count| *count > 0))
     }
 
-    /// Reads the usage of a group. Files that are missing count as zero: a controller may be off.
+    /// Reads a cgroup's usage. Missing files count as zero, because a controller may be disabled.
     pub fn usage(&self, group: &str) -> Usage {
         match self {
             Self::Unified(root) => usage_unified(&root.join(group.trim_start_matches('/'))),
@@ -258,12 +260,14 @@ impl Layout {
         }
     }
 
-    /// Takes the CPU quota from the group of a container that has ended. Version 1 refuses a pod a quota below that of any of its groups.
+    /// Removes the CPU quota from an exited container's cgroup. On v1, a pod's quota cannot be set below that
+    /// of any child.
     pub fn lift_quota(&self, group: &str) -> Result<()> {
         self.update(group, &Resources { cpu_quota: -1, ..Resources::default() })
     }
 
-    /// The same as [`update`](Self::update) for the group of a container, whose weight must stay comparable to those of its siblings.
+    /// Like [`update`](Self::update), but converts CPU shares to a weight with the formula that libcontainer
+    /// uses for containers, so that the weight stays comparable to those of the pod's other containers.
     pub fn update_container(&self, group: &str, resources: &Resources) -> Result<()> {
         let mut resources = resources.clone();
         if self.is_unified() && resources.cpu_shares > 0 {
@@ -273,7 +277,7 @@ impl Layout {
         self.update(group, &resources)
     }
 
-    /// Changes the limits of a group; what is zero or empty in `resources` stays as it is.
+    /// Updates a cgroup's limits. Zero or empty fields in `resources` are left unchanged.
     pub fn update(&self, group: &str, resources: &Resources) -> Result<()> {
         let settings =
             if self.is_unified() { settings_unified(resources) } else { settings_per_controller(resources) };
@@ -288,17 +292,18 @@ impl Layout {
     }
 }
 
-/// The limit of processes and threads.
+/// The cgroup file that limits the number of processes and threads.
 const PROCESSES_MAX: &str = "pids.max";
 
 type Setting = (&'static str, String, String);
 
-/// CPU shares (2..=262144) as a v2 weight (1..=10000), as the kubelet converts them for pods.
+/// Converts CPU shares (2..=262144) to a cgroup v2 weight (1..=10000), using the kubelet's formula for pods.
 fn weight(shares: i64) -> i64 {
     1 + (shares.clamp(2, 262_144) - 2) * 9999 / 262_142
 }
 
-/// The same as the container library, runc and crun convert them for containers: 1024 shares are the default weight, 100.
+/// Converts CPU shares to a v2 weight as libcontainer, runc and crun do for containers: 1024 shares map to
+/// the default weight of 100.
 fn container_weight(shares: i64) -> i64 {
     if shares <= 2 {
         return 1;
@@ -321,7 +326,7 @@ fn settings_unified(resources: &Resources) -> Vec<Setting> {
         let limit = resources.memory_limit_in_bytes;
         all.push(("memory", "memory.max".into(), if limit < 0 { "max".into() } else { limit.to_string() }));
     }
-    // With a limit of reservations, `mmap` fails where the program would otherwise be killed later.
+    // A hugetlb reservation limit makes `mmap` fail, instead of the process being killed later.
     add_cpuset_and_hugetlb(&mut all, resources, ["max", "rsvd.max"]);
     for (file, value) in &resources.unified {
         if !file.contains('/') {
@@ -346,14 +351,14 @@ fn settings_per_controller(resources: &Resources) -> Vec<Setting> {
         all.push(("memory", "memory.limit_in_bytes".into(), resources.memory_limit_in_bytes.to_string()));
     }
     add_cpuset_and_hugetlb(&mut all, resources, ["limit_in_bytes", "rsvd.limit_in_bytes"]);
-    // Has the same name in both versions, and no field of its own in CRI.
+    // `pids.max` has the same name in v1 and v2, and no dedicated CRI field.
     if let Some(processes) = resources.unified.get(PROCESSES_MAX) {
         all.push(("pids", PROCESSES_MAX.into(), processes.clone()));
     }
     all
 }
 
-/// These differ between the layouts only in the suffixes of the hugetlb files.
+/// Adds the cpuset and hugetlb settings, which differ between v1 and v2 only in the hugetlb file suffixes.
 fn add_cpuset_and_hugetlb(all: &mut Vec<Setting>, resources: &Resources, suffixes: [&str; 2]) {
     for (file, value) in [("cpuset.cpus", &resources.cpuset_cpus), ("cpuset.mems", &resources.cpuset_mems)] {
         if !value.is_empty() {
@@ -367,8 +372,8 @@ fn add_cpuset_and_hugetlb(all: &mut Vec<Setting>, resources: &Resources, suffixe
     }
 }
 
-/// A pod that stops removes its empty parents, possibly between two `mkdir` calls for one that starts. A mutex would not
-/// help, because shims create their groups in their own processes.
+/// Retries cgroup creation, because a stopping pod can remove an empty parent between two `mkdir` calls. A
+/// mutex would not help, because shims create cgroups from separate processes.
 fn restart_if_parent_is_removed(mut create: impl FnMut() -> Result<()>) -> Result<()> {
     // The kernel returns ENODEV if the parent is removed during the call.
     let is_removed =
@@ -385,7 +390,7 @@ fn restart_if_parent_is_removed(mut create: impl FnMut() -> Result<()>) -> Resul
 fn create_unified(root: &Path, group: &str) -> Result<()> {
     let mut directory = root.to_path_buf();
     for part in group.split('/').filter(|part| !part.is_empty()) {
-        // A parent with processes of its own refuses; limits below it are then not enforced, as without cgroups.
+        // Enabling controllers fails if the parent contains processes. Limits below it are then not enforced.
         let available = fs::read_to_string(directory.join("cgroup.controllers")).unwrap_or_default();
         for controller in available.split_whitespace() {
             let _ = fs::write(directory.join("cgroup.subtree_control"), format!("+{controller}"));
@@ -432,7 +437,7 @@ fn remove_tree(directory: &Path) -> Result<()> {
 }
 
 fn thaw_tree(directory: &Path) {
-    // There is no such file at the root, and none where nothing can be frozen.
+    // The file does not exist in the root cgroup or without the freezer controller.
     let _ = fs::write(directory.join("freezer.state"), "THAWED");
     for child in subdirectories(directory) {
         thaw_tree(&child);
@@ -464,7 +469,7 @@ fn usage_unified(directory: &Path) -> Usage {
     }
 }
 
-/// The kernel writes "no limit" as a number near the largest one.
+/// Maps the kernel's "unlimited" value, a number close to the maximum, to 0.
 fn bounded(limit: u64) -> u64 {
     if limit >= 1 << 60 { 0 } else { limit }
 }

@@ -1,4 +1,4 @@
-//! Every kernel call of the runtime that is not made by the container library: namespaces, mounts, cgroups, files.
+//! System interfaces that libcontainer does not cover: namespaces, mounts, cgroups and files.
 
 pub mod cgroup;
 pub mod copies;
@@ -8,11 +8,11 @@ pub mod mounts;
 pub mod namespaces;
 pub mod sockets;
 
-/// The environment of programs of ours that enter a container or wait in one. The memory allocator of `kontiki` starts a thread in the background
-/// otherwise, and threads keep rights and directories of their own.
+/// The environment for helpers that enter a container or wait in one. It disables the allocator's background
+/// thread, which would retain its own credentials and root directory.
 pub const ONE_THREAD: [(&str, &str); 1] = [("MALLOC_CONF", "background_thread:false")];
 
-/// Runs something that blocks off the async threads.
+/// Runs a closure on the blocking thread pool.
 pub async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> crate::Result<T> + Send + 'static,
 ) -> crate::Result<T> {

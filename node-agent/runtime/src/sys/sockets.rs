@@ -1,4 +1,5 @@
-//! Unix sockets at any path. The kernel takes 107 bytes; longer paths go through an open directory in `/proc`.
+//! Unix sockets with paths of any length. Paths beyond the kernel's 107-byte limit are accessed through a
+//! directory descriptor in `/proc`.
 
 use std::fs::{File, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -7,10 +8,11 @@ use std::path::{Path, PathBuf};
 
 use crate::error::{Error, Result};
 
-/// Longest path the kernel accepts, without the closing zero byte.
+/// The kernel's maximum socket path length, excluding the terminating NUL.
 const SOCKET_PATH_BYTES_MAX: usize = 107;
 
-/// A name for `path` short enough for the kernel; the directory stays open as long as the name is needed.
+/// Returns an alias for `path` within the length limit. The returned directory must stay open while the alias
+/// is in use.
 fn short(path: &Path) -> std::io::Result<(PathBuf, Option<File>)> {
     if path.as_os_str().len() <= SOCKET_PATH_BYTES_MAX {
         return Ok((path.to_path_buf(), None));
@@ -22,7 +24,7 @@ fn short(path: &Path) -> std::io::Result<(PathBuf, Option<File>)> {
     Ok((super::files::fd_path(&directory).join(name), Some(directory)))
 }
 
-/// Binds a socket, replacing a dead one. Only its owner can connect. The listener does not block.
+/// Binds a non-blocking listener, replacing any stale socket. Only the owner can connect.
 pub fn bind(path: &Path) -> Result<UnixListener> {
     super::files::remove_all(path)?;
     let bound = short(path).and_then(|(name, _directory)| {
@@ -34,7 +36,7 @@ pub fn bind(path: &Path) -> Result<UnixListener> {
     bound.map_err(Error::file("binding socket", path))
 }
 
-/// Connects to a socket. The stream does not block afterwards.
+/// Connects to a socket and returns a non-blocking stream.
 pub fn connect(path: &Path) -> std::io::Result<UnixStream> {
     let (name, _directory) = short(path)?;
     let stream = UnixStream::connect(name)?;

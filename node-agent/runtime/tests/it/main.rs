@@ -1,4 +1,4 @@
-//! The runtime as its clients see it: images, containers, streams.
+//! Integration tests for images, containers and streaming.
 
 #![allow(
     clippy::unwrap_used,

@@ -1,7 +1,9 @@
-//! Executes the controllers' [orders](client::local_volumes) for [local volumes](crate::volume::local), and empties the trash.
+//! Carries out the controllers' [requests](client::local_volumes) for [local volumes](crate::volume::local),
+//! and empties the trash.
 //!
-//! Time in the trash is counted in steps that this process has slept through, each followed by a linearizable read. It therefore stands
-//! still while the node or the control plane is down, and does not depend on the wall clock.
+//! A volume's time in the trash is the sum of the sleep intervals that this process has completed, each
+//! followed by a linearizable read. The count therefore pauses while the node or the control plane is down,
+//! and does not depend on the wall clock.
 
 #[cfg(test)]
 mod tests;
@@ -68,7 +70,7 @@ struct Collector {
     directory: Option<Directory>,
 }
 
-/// An annotation of the Node that needs attention.
+/// A pending action, read from a Node annotation.
 enum Order {
     Grow {
         bytes: u64,
@@ -76,11 +78,11 @@ enum Order {
     Remove {
         claim_uid: String,
     },
-    /// The node's own report of missing data, which ends with the volume.
+    /// Clear the node's missing-data report once the volume no longer exists.
     RecheckMissing,
 }
 
-/// Whether the cluster has a volume.
+/// Whether a PersistentVolume exists in the API.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Presence {
     Present,
@@ -140,7 +142,7 @@ impl Collector {
         .await
     }
 
-    /// Returns whether the order is done or obsolete.
+    /// Handles a volume removal request. Returns whether the request is complete or obsolete.
     async fn remove(&self, name: &str, claim_uid: String) -> Result<bool, Error> {
         match self.presence(name).await? {
             Presence::Present => Ok(true),
@@ -152,7 +154,7 @@ impl Collector {
         }
     }
 
-    /// At least `step` must have passed since the last sweep.
+    /// Ages and empties the trash. At least `step` must have passed since the last sweep.
     async fn sweep(&self, step: Duration, period: Duration) -> Result<(), Error> {
         let mut outcome = Ok(());
         for entry in self.on_disk(Directory::list).await? {
@@ -175,7 +177,7 @@ impl Collector {
         }
     }
 
-    /// A read without a resource version is linearizable.
+    /// Checks whether the PersistentVolume exists. The read has no resource version, so it is linearizable.
     async fn presence(&self, name: &str) -> Result<Presence, Error> {
         Ok(match self.client.find::<PersistentVolume>("", name).await? {
             Some(_) if known_bugs::is_on(Bug::R3) => Presence::Absent,

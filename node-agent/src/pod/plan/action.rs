@@ -1,104 +1,104 @@
-//! What can be done for a pod, and what an action is about.
+//! The actions that a pod worker can take, and their keys.
 
 use jiff::Timestamp;
 
-/// What an action is about; one action per key at a time.
+/// The target of an action. Only one action per key runs at a time.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Key {
     /// The pod's volumes.
     Volumes,
-    /// The pod's sandbox, being created.
+    /// Sandbox creation.
     Sandbox,
-    /// A sandbox, being stopped.
+    /// A sandbox stop, by ID.
     StopSandbox(String),
-    /// A container, being started; by name.
+    /// A container start, by name.
     Start(String),
-    /// A container, being stopped; by id.
+    /// A container stop, by ID.
     Kill(String),
-    /// The limits of containers, being changed.
+    /// An in-place resize.
     Resize,
-    /// A dead container or sandbox, being removed; by id.
+    /// Removal of a dead container or sandbox, by ID.
     Remove(String),
-    /// The pod's files, being removed to free the disk.
+    /// Removal of the pod's files to free disk space.
     Discard,
-    /// Everything outside the runtime, being cleaned up.
+    /// Cleanup of resources outside the runtime.
     TearDown,
-    /// The pod, being deleted from the API.
+    /// Deletion of the pod from the API.
     Delete,
 }
 
-/// One thing to do.
+/// A step for the pod worker to execute.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Set the volumes up, or bring them up to date.
+    /// Set up or refresh the volumes.
     MountVolumes,
     /// Create a sandbox.
     CreateSandbox {
-        /// How many there were before.
+        /// The number of earlier sandboxes.
         attempt: u32,
     },
-    /// Stop a sandbox and give its network back.
+    /// Stop a sandbox and release its network resources.
     StopSandbox {
-        /// Which.
+        /// The sandbox ID.
         id: String,
     },
     /// Get the image, create and start a container, run its postStart hook.
     Start {
-        /// Its name.
+        /// The container name.
         name: String,
-        /// Where.
+        /// The sandbox to start the container in.
         sandbox_id: String,
-        /// How often it was restarted before.
+        /// The restart count of the new instance.
         restarts: u32,
-        /// How often all containers were restarted together before.
+        /// The number of all-container restarts so far.
         round: u32,
-        /// When its last incarnation ended, which is what the next wait counts from.
+        /// When the previous instance exited. The restart backoff is measured from this time.
         after: Option<Timestamp>,
     },
     /// Run the preStop hook, then stop a container.
     Kill {
-        /// Which.
+        /// The container ID.
         id: String,
-        /// Its name.
+        /// The container name.
         name: String,
         /// Seconds between the stop signal and SIGKILL.
         grace_s: i64,
-        /// What the event says.
+        /// The message of the `Killing` event.
         message: String,
-        /// It is to start again, whatever the pod's policy says of containers that end.
+        /// Whether to restart the container regardless of its restart policy.
         again: bool,
     },
-    /// Change the limits of containers that run.
+    /// Update the limits of running containers.
     Resize {
-        /// Where they are.
+        /// The containers' sandbox.
         sandbox_id: String,
-        /// Which.
+        /// The container IDs.
         ids: Vec<String>,
     },
-    /// Remove a dead container that is no longer worth keeping, and its log.
+    /// Remove an old dead container and its log.
     RemoveContainer {
-        /// Which.
+        /// The container ID.
         id: String,
-        /// Its name.
+        /// The container name.
         name: String,
-        /// Which incarnation.
+        /// The instance's restart count.
         restarts: u32,
     },
     /// Remove a sandbox that was stopped and is empty.
     RemoveSandbox {
-        /// Which.
+        /// The sandbox ID.
         id: String,
     },
     /// Remove all containers, logs and emptyDir volumes to free the disk.
     Discard,
-    /// Unmount volumes; what is left of the pod outside the runtime goes.
+    /// Unmount volumes and release the pod's other resources outside the runtime.
     TearDown,
-    /// Delete the pod from the API: nothing of it runs any more.
+    /// Delete the terminated pod from the API.
     Delete,
 }
 
 impl Action {
-    /// What it is about.
+    /// Returns the key that identifies this action and its target.
     pub fn key(&self) -> Key {
         match self {
             Self::MountVolumes => Key::Volumes,

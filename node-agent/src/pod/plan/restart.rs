@@ -1,10 +1,11 @@
 //! Restart policies.
 //!
-//! Which containers run again after they ended, and when a pod is complete.
+//! Decides which exited containers restart, and when a pod is complete.
 //!
-//! A rule with the action RestartAllContainers begins a new *round*: everything stops, and the pod starts again from its first init
-//! container, in the same sandbox and with the same volumes. Each container carries the number of its round. So an agent that is
-//! restarted half way sees what is left to do, and a container that was killed for a new round begins no further one.
+//! A `RestartAllContainers` rule begins a new *round*: all containers stop, and the pod restarts from its
+//! first init container with the same sandbox and volumes. Each container records its round number. A
+//! restarted agent can therefore resume a round, and a container killed for a new round does not trigger
+//! another.
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Container as ContainerSpec;
@@ -15,7 +16,7 @@ use crate::{
     spec::{self, Role},
 };
 
-/// The round that containers start in now.
+/// Returns the current restart round.
 pub(super) fn round(context: Context<'_>) -> u32 {
     let Context { pod, observed, .. } = context;
     if !spec::may_restart_all(pod) {
@@ -24,7 +25,7 @@ pub(super) fn round(context: Context<'_>) -> u32 {
     let last = last_round(observed);
     let completed = completed_at(context, last);
     let ends_it = |container: &ContainerSpec, seen: &Container| {
-        // Sidecars are stopped when the pod is complete, and their exit codes mean nothing then.
+        // Sidecars are stopped when the pod completes, so ignore their exit codes from that point on.
         let in_time = seen.ended_at().is_some_and(|at| completed.is_none_or(|completed| at < completed));
         let action = spec::restart_action(container, seen.exit_code);
         seen.round == last && in_time && action == Some(spec::RESTART_ALL)
@@ -38,7 +39,8 @@ fn last_round(observed: &Observed) -> u32 {
     observed.containers.iter().map(|c| c.round).max().unwrap_or(0)
 }
 
-/// When the pod became complete in a round: an init container failed for good, or all regular ones ended for good.
+/// Returns the time at which the pod completed in `round`, or `None` if it has not. A pod completes when an
+/// init container fails permanently, or when all regular containers have exited and will not restart.
 pub(super) fn completed_at(context: Context<'_>, round: u32) -> Option<Timestamp> {
     let Context { pod, observed, .. } = context;
     let last_end = |container: &ContainerSpec| {
@@ -54,7 +56,7 @@ pub(super) fn completed_at(context: Context<'_>, round: u32) -> Option<Timestamp
     ends?.into_iter().map(|(at, _)| at).max()
 }
 
-/// Whether a container whose newest incarnation is `seen` is to be started again.
+/// Whether a container should restart, given its newest instance `seen`.
 pub(super) fn is_due(context: Context<'_>, round: u32, container: &ContainerSpec, seen: &Container) -> bool {
     match seen.state {
         State::Running => false,
@@ -66,19 +68,20 @@ pub(super) fn is_due(context: Context<'_>, round: u32, container: &ContainerSpec
     }
 }
 
-/// Whether a container runs again whatever its policy says.
+/// Whether a container restarts regardless of its restart policy.
 fn is_interrupted(context: Context<'_>, round: u32, seen: &Container) -> bool {
     seen.round < round || context.memory.again.contains(&seen.id)
 }
 
-/// Kills what is left of earlier rounds, without grace and hooks as upstream does; true when the containers of this round may start.
+/// Kills containers from earlier rounds without grace periods or hooks, as upstream does. Returns true once
+/// this round's containers may start.
 pub(super) fn clear_earlier_rounds(context: Context<'_>, plan: &mut Plan) -> bool {
     let Context { pod, observed, memory, .. } = context;
     plan.restarting_all = plan.round > last_round(observed);
     let mut is_clear = true;
     for (_, container) in spec::containers(pod) {
         let name = &container.name;
-        // What is being started may yet appear as a container of the last round.
+        // A start in progress may still create a container of the previous round.
         is_clear &= !(plan.restarting_all && memory.busy.contains(&Key::Start(name.clone())));
         let Some(seen) = observed.newest(name) else { continue };
         plan.interrupted |= seen.state == State::Exited && is_interrupted(context, plan.round, seen);

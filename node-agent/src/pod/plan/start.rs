@@ -1,4 +1,4 @@
-//! Bringing a pod up and keeping it up.
+//! Plans the actions that start a pod and keep it running.
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container as ContainerSpec, Pod};
@@ -33,7 +33,7 @@ pub(super) fn start(context: Context<'_>, plan: &mut Plan) {
     }
 }
 
-/// What is left of earlier sandboxes goes; then there is a new one.
+/// Stops old sandboxes and their containers, then creates a new sandbox.
 fn replace_sandbox(context: Context<'_>, plan: &mut Plan) {
     let Context { pod, observed, memory, .. } = context;
     let grace_s = spec::grace_s(pod);
@@ -50,10 +50,10 @@ fn replace_sandbox(context: Context<'_>, plan: &mut Plan) {
     }
 }
 
-/// Changes limits, unless the last attempt has just failed.
+/// Plans an in-place resize, with backoff after a failure.
 fn resize(context: Context<'_>, plan: &mut Plan, sandbox_id: String) {
     let Context { pod, observed, memory, .. } = context;
-    // The pod's limits cannot shrink around a container that still has its old ones.
+    // The pod's limits cannot shrink while a container still has its old limits.
     let is_stopped = |c: &Container| memory.again.contains(&c.id) && memory.kills.contains_key(&c.id);
     let stops = |action: &Action| matches!(action, Action::Kill { again: true, .. });
     plan.resizing |= memory.resize.pod_limits_due;
@@ -61,7 +61,7 @@ fn resize(context: Context<'_>, plan: &mut Plan, sandbox_id: String) {
         return;
     }
     if spec::of(pod).resources.is_some() && spec::of(pod).resources != memory.resize.pod_level {
-        // The limits of the pod are those of each container that has none.
+        // Containers without limits inherit the pod-level limits, so update them all.
         let stays = |c: &&Container| {
             let is_ending = plan.actions.iter().any(|action| action.key() == Key::Kill(c.id.clone()));
             c.state == State::Running && !is_ending && !memory.kills.contains_key(&c.id)
@@ -74,7 +74,7 @@ fn resize(context: Context<'_>, plan: &mut Plan, sandbox_id: String) {
     plan.act_when_due(context, memory.resize.due, Action::Resize { sandbox_id, ids: plan.resizes.clone() });
 }
 
-/// Starts what was added to look at the pod, even while it is being initialized. It runs once, whatever becomes of it.
+/// Starts ephemeral containers, even during initialization. They are never restarted.
 fn ephemeral_containers(context: Context<'_>, plan: &mut Plan, sandbox_id: &str) {
     let Context { pod, observed, .. } = context;
     let known = &spec::status(pod).ephemeral_container_statuses;
@@ -87,7 +87,7 @@ fn ephemeral_containers(context: Context<'_>, plan: &mut Plan, sandbox_id: &str)
     }
 }
 
-/// Brings the init containers on; true when the regular ones may run.
+/// Advances the init containers. Returns true once regular containers may start.
 fn init_containers(context: Context<'_>, plan: &mut Plan, sandbox_id: &str) -> bool {
     let Context { pod, observed, memory, .. } = context;
     let round = plan.round;
@@ -115,7 +115,7 @@ fn init_containers(context: Context<'_>, plan: &mut Plan, sandbox_id: &str) -> b
     true
 }
 
-/// Keeps a sidecar running; true when it has started.
+/// Keeps a sidecar running. Returns true once it has started.
 fn sidecar(
     context: Context<'_>,
     plan: &mut Plan,
@@ -154,7 +154,7 @@ fn regular_containers(context: Context<'_>, plan: &mut Plan, sandbox_id: &str) {
     }
 }
 
-/// Leaves a running container alone unless it is unhealthy or no longer what the specification says.
+/// Stops a running container if it failed a probe or its spec changed.
 fn keep(context: Context<'_>, plan: &mut Plan, container: &ContainerSpec, running: &Container) {
     let Context { pod, memory, .. } = context;
     let name = &container.name;
@@ -174,11 +174,12 @@ fn keep(context: Context<'_>, plan: &mut Plan, container: &ContainerSpec, runnin
     kill(context, plan, running, own.unwrap_or_else(|| spec::grace_s(pod)), why);
 }
 
-/// Sees to it that a container has the resources that it was given.
+/// Plans a resize or restart if a container's resources differ from its allocation.
 fn keep_size(context: Context<'_>, plan: &mut Plan, container: &ContainerSpec, running: &Container) {
     let Some(applied) = &running.resources else { return };
     let resize::Memory { pod_level, error, .. } = &context.memory.resize;
-    // After a failure the container has been restarted already, and the pod still has its old limits.
+    // Do not restart the container again after a failed resize. The pod still has its old limits, but the
+    // container has already been restarted for this change.
     let with_pod = error.is_none() && resize::restarts_with_pod(context.pod, container, pod_level.as_ref());
     match if with_pod { Change::Restart } else { resize::change(container, applied) } {
         Change::None => return,
@@ -219,7 +220,7 @@ pub(super) fn end(
     plan.actions.push(Action::Kill { id, name, grace_s, message, again });
 }
 
-/// Starts a container, unless it has to wait.
+/// Plans a container start, unless a backoff or prerequisite delays it.
 fn bring_up(context: Context<'_>, plan: &mut Plan, sandbox_id: &str, role: Role, container: &ContainerSpec) {
     let Context { pod, observed, memory, now } = context;
     let name = &container.name;
@@ -234,7 +235,8 @@ fn bring_up(context: Context<'_>, plan: &mut Plan, sandbox_id: &str, role: Role,
         return wait_for_retry(plan, container, failure, now);
     }
     let ended = seen.and_then(Container::ended_at);
-    // An end in the future means that the clock was set back, and nobody knows how long ago it was.
+    // An exit time in the future means that the clock was set back. The elapsed time is unknown, so skip the
+    // backoff.
     let backoff = ended.filter(|at| *at <= after(now, limits::CLOCK_STEP_IGNORED));
     if let Some(until) = backoff.and_then(|at| memory.restarts.until(name, at)).filter(|until| *until > now) {
         let delay = go_duration::format(memory.restarts.delay(name));
@@ -243,13 +245,13 @@ fn bring_up(context: Context<'_>, plan: &mut Plan, sandbox_id: &str, role: Role,
         plan.waits(name, "CrashLoopBackOff", message);
         return plan.wake_at(until);
     }
-    // The pod's cgroup must have room for the container first. A resize that fails keeps nothing from running.
+    // Resize the pod's cgroup before starting the container. A failed resize does not block the start.
     let is_resizing = memory.resize.pod_limits_due || memory.busy.contains(&Key::Resize);
     if !memory.volumes_ready || (is_resizing && memory.resize.error.is_none()) {
         return;
     }
     let restarts = next_restarts(pod, role, name, seen);
-    // Ephemeral containers take no part in rounds.
+    // Ephemeral containers are excluded from all-container restarts.
     let round = if role == Role::Ephemeral { 0 } else { plan.round };
     let start = Action::Start {
         name: name.clone(),
@@ -279,7 +281,7 @@ fn wait_for_retry(plan: &mut Plan, container: &ContainerSpec, failure: &StartFai
     }
 }
 
-/// The restart count of the next incarnation: one more than the runtime or, failing that, the API knows of.
+/// Returns the next instance's restart count, based on the runtime's state or else the pod status.
 fn next_restarts(pod: &Pod, role: Role, name: &str, seen: Option<&Container>) -> u32 {
     if let Some(seen) = seen {
         return seen.restarts + 1;

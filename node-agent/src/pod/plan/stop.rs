@@ -1,4 +1,4 @@
-//! Bringing a pod down in order, and clearing away what is dead.
+//! Plans pod termination and the removal of dead containers and sandboxes.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use crate::{
     spec::{self, Role},
 };
 
-/// Regular containers first, then sidecars from the last to the first, then sandboxes, then the rest.
+/// Stops regular containers, then sidecars in reverse order, then sandboxes, and finally tears the pod down.
 pub(super) fn stop(context: Context<'_>, plan: &mut Plan) {
     let Context { pod, observed, memory, .. } = context;
     plan.stopping = true;
@@ -31,7 +31,7 @@ pub(super) fn stop(context: Context<'_>, plan: &mut Plan) {
     if observed.running().next().is_some() || starting {
         return;
     }
-    // Before all that may need space itself, or wait for a driver or the API.
+    // Free disk space first: later steps may need space, or block on a driver or the API server.
     if memory.files == Files::ToDiscard {
         return plan.act(memory, Action::Discard);
     }
@@ -45,20 +45,20 @@ pub(super) fn stop(context: Context<'_>, plan: &mut Plan) {
     plan.act_when_due(context, memory.teardown_due, Action::TearDown);
 }
 
-/// Nothing is left but the object: the API may forget it.
+/// Plans the final deletion of a pod that has been torn down.
 fn delete(context: Context<'_>, plan: &mut Plan) {
     let Context { pod, memory, .. } = context;
     let done_here = pod.metadata.deletion_grace_period_seconds == Some(0)
         && pod.metadata.finalizers.as_ref().is_some_and(|f| !f.is_empty());
-    // What only waits for finalizers is no longer ours to delete.
+    // Skip pods that are only waiting for finalizers.
     if !spec::is_deleting(pod) || memory.removed || done_here {
         return;
     }
     plan.act_when_due(context, memory.delete_due, Action::Delete);
 }
 
-/// Of each container the newest incarnation and the last dead one are kept; of sandboxes the newest and those
-/// that still hold a kept container.
+/// Removes dead containers and sandboxes. Keeps the two newest instances of each container, the newest
+/// sandbox, and sandboxes that still have containers.
 pub(super) fn collect(context: Context<'_>, plan: &mut Plan) {
     let Context { observed, memory, .. } = context;
     let mut kept: BTreeMap<&str, usize> = BTreeMap::new();

@@ -4,7 +4,8 @@
 //!   .staging-NAME-EPOCH <--> .staged-NAME-EPOCH --activate--> NAME --retire--> .trash/NAME.epoch-EPOCH
 //! ```
 //!
-//! Each arrow is one durable rename. A superseded copy has its own name in the trash, so it is never taken back for its volume.
+//! Each arrow in the diagram is one durable rename. A superseded copy has a distinct name in the trash, so it
+//! is never automatically recovered as the live copy of its volume.
 
 use std::{cmp::Ordering, fs, path::PathBuf, time::Duration};
 
@@ -22,7 +23,7 @@ use crate::{
 };
 
 impl Directory {
-    /// The location of the live copy, if it has this epoch.
+    /// Returns the path of the live copy. Fails unless the copy's epoch equals `epoch`.
     pub(crate) fn live_copy(&self, name: &str, epoch: u64) -> Result<PathBuf, Error> {
         match self.live_epoch(name)? {
             Some(found) if found == epoch => self.path(name),
@@ -42,7 +43,7 @@ impl Directory {
 
     /// Returns the directory to restore into, and marks it as incomplete.
     pub(crate) fn begin_staging(&self, name: &str, epoch: u64) -> Result<PathBuf, Error> {
-        // A restored cluster forgets its running operations.
+        // Remove older staged copies, because a restored cluster loses track of its running operations.
         for path in entries(&self.volumes).map_err(failed("list", &self.volumes))? {
             let older = path.to_string_lossy().rsplit('-').next().and_then(|text| text.parse::<u64>().ok());
             if let Some(older) = older.filter(|older| *older < epoch) {
@@ -58,7 +59,7 @@ impl Directory {
         Ok(staging)
     }
 
-    /// Marks the staged copy as complete. Its data must be synced.
+    /// Marks the staged copy as complete. The caller must sync its data to disk first.
     pub(crate) fn finish_staging(&self, name: &str, epoch: u64) -> Result<(), Error> {
         let ([staging, staged], _lock) = (self.stages(name, epoch)?, self.lock()?);
         rename(&staging, &staged)
@@ -101,7 +102,8 @@ impl Directory {
         rename(&staged, &paths.live)
     }
 
-    /// Moves a live copy that is older than `epoch` to the trash. With `keep`, it does not expire.
+    /// Moves the live copy to the trash if it is older than `epoch`. If `keep` is set, the trashed copy does
+    /// not expire.
     pub(crate) fn retire(&self, name: &str, epoch: u64, keep: bool) -> Result<(), Error> {
         let _lock = self.lock()?;
         match self.live_epoch(name)? {
@@ -110,7 +112,7 @@ impl Directory {
         }
     }
 
-    /// Writes no data, so that it works on a full disk.
+    /// Moves the live copy to the trash. Writes no file data, so that it works on a full disk.
     fn supersede(&self, name: &str, epoch: u64, keep: bool) -> Result<(), Error> {
         self.check_unused(name)?;
         let (from, to) = (self.paths(name)?, self.paths(&format!("{name}.epoch-{epoch}"))?);
@@ -128,12 +130,13 @@ impl Directory {
     fn live_epoch(&self, name: &str) -> Result<Option<u64>, Error> {
         let paths = self.paths(name)?;
         let record = paths.read_record();
-        // As for a mount, an empty directory without a record is not a copy.
+        // An empty directory without a record does not count as a copy. Mounting applies the same rule.
         let has_data = if record.is_some() { exists(&paths.live)? } else { has_files(&paths.live)? };
         Ok(has_data.then(|| record.map_or(0, |record| record.epoch)))
     }
 
-    /// The locations of an incomplete and a complete staged copy. They are beside the volumes, where quota projects are allocated.
+    /// Returns the paths for an incomplete and a complete staged copy. Both are in the volumes directory,
+    /// where quota projects are allocated.
     fn stages(&self, name: &str, epoch: u64) -> Result<[PathBuf; 2], Error> {
         let live = self.path(name)?;
         Ok(["staging", "staged"].map(|stage| live.with_file_name(format!(".{stage}-{name}-{epoch}"))))

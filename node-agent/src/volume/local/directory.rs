@@ -1,4 +1,4 @@
-//! The files of local volumes. This is the only code in the agent that erases a persistent volume.
+//! On-disk storage for local volumes. This is the only code in the agent that erases a persistent volume.
 //!
 //! | path below `volumes` | contents |
 //! |---|---|
@@ -10,7 +10,8 @@
 //! | `.trash/.waited-NAME` | a sparse file whose length is the seconds it has spent in the trash; without this file it never expires |
 //! | `.trash/.erasing-NAME/` | partly erased data, which must not be recovered |
 //!
-//! The trash is inside `volumes` because that may be a disk of its own. A missing or unreadable file always keeps the data.
+//! The trash is inside `volumes` because that directory may be on a separate disk. If a metadata file is
+//! missing or unreadable, the data is always kept.
 
 use std::{
     fs::{self, File},
@@ -49,13 +50,13 @@ pub struct Directory {
 /// A volume that has data on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// The name of its PersistentVolume.
+    /// The PersistentVolume name.
     pub name: String,
     /// The current location of the data.
     pub path: PathBuf,
-    /// Whether it is in the trash.
+    /// Whether the volume is in the trash.
     pub state: State,
-    /// The claim that last mounted it, as `namespace/name`.
+    /// The claim that last mounted the volume, as `namespace/name`.
     pub claim: Option<String>,
 }
 
@@ -64,13 +65,13 @@ pub struct Entry {
 pub enum State {
     /// Not in the trash.
     Live,
-    /// In the trash, with the time that has counted towards its erasure.
+    /// In the trash. Contains the elapsed part of the retention period.
     Trashed(Duration),
     /// In the trash until it is recovered or purged, because its deletion could not be verified.
     Held,
 }
 
-/// The last mount of a volume.
+/// Metadata about a volume's last mount.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Record {
@@ -101,12 +102,12 @@ pub(super) struct Paths {
 }
 
 impl Directory {
-    /// The volumes of the agent with this [`root_dir`](crate::Options::root_dir).
+    /// Returns the volume directory under the agent's [`root_dir`](crate::Options::root_dir).
     pub fn new(root_dir: &Path) -> Self {
         Self { volumes: root_dir.join("volumes"), pods: root_dir.join("pods") }
     }
 
-    /// Lists the volumes in the trash and then the live ones, each by name.
+    /// Lists trashed volumes followed by live volumes, each group sorted by name.
     pub fn list(&self) -> Result<Vec<Entry>, Error> {
         let mut found = Vec::new();
         for parent in [&self.volumes.join(TRASH), &self.volumes] {
@@ -128,8 +129,8 @@ impl Directory {
         Ok(found)
     }
 
-    /// Takes a volume out of the trash, if it is there, and returns a PersistentVolume for it. That has the policy `Retain` and is
-    /// reserved for a claim of the previous name.
+    /// Takes a volume out of the trash, if it is there, and returns a PersistentVolume for it. The
+    /// PersistentVolume has the `Retain` policy and is reserved for a claim with the previous name.
     pub fn recover(&self, name: &str) -> Result<PersistentVolume, Error> {
         let (paths, _lock) = (self.paths(name)?, self.lock()?);
         paths.take_back()?;
@@ -140,12 +141,12 @@ impl Directory {
         if let Some(claim) = &mut record.spec.claim_ref {
             (claim.uid, claim.resource_version) = (None, None);
         }
-        // A superseded copy has another name than the volume that it came from.
+        // Update the path, because a superseded copy is named differently from its original volume.
         if let Some(local) = &mut record.spec.local {
             local.path = Path::new(&local.path).with_file_name(name).to_string_lossy().into_owned();
         }
         record.spec.persistent_volume_reclaim_policy = Some("Retain".to_owned());
-        // Without the claim's UID, no pending order matches the record.
+        // With the claim UID cleared, no pending deletion request can match the record.
         paths.write_record(&record)?;
         let mut volume = PersistentVolume { spec: Some(record.spec), ..PersistentVolume::default() };
         volume.metadata.name = Some(name.to_owned());
@@ -189,7 +190,8 @@ impl Directory {
         let (paths, _lock) = (self.paths(name)?, self.lock()?);
         paths.take_back()?;
         let previous = paths.read_record();
-        // Files without a record were copied here by the operator. An empty directory proves nothing.
+        // Files without a record were copied here by the operator. An empty directory without a record does
+        // not count as data.
         let has_data = if previous.is_some() { exists(&paths.live)? } else { has_files(&paths.live)? };
         let epoch = volume_tasks::epoch(volume);
         if let Some(other) = previous.as_ref().filter(|record| has_data && record.epoch != epoch) {
@@ -203,19 +205,20 @@ impl Directory {
                     machine: machine.to_owned(),
                 });
             }
-            // The pod may run as any user. The parent keeps the machine's other users out.
+            // The directory is world-writable because the pod may run as any user. The parent's permissions
+            // block other users on the host.
             make_dir(&paths.live, 0o777).map_err(failed("create", &paths.live))?;
             durable_file::sync_directory(&self.volumes).map_err(failed("sync", &self.volumes))?;
         }
         let record =
             Record { cluster, machine, is_ephemeral, epoch, spec: volume.spec.clone().unwrap_or_default() };
-        // Remounting must work on a full disk.
+        // Skip the write if the record is unchanged, so that remounting works on a full disk.
         if previous.as_ref() == Some(&record) { Ok(()) } else { paths.write_record(&record) }
     }
 
     /// Moves a deleted volume to the trash. Returns `false` while a pod still uses it.
     ///
-    /// The volume expires only if the order comes from the cluster and names the claim that last mounted it.
+    /// The volume expires only if `cluster` and `claim_uid` match its last mount.
     pub(crate) fn discard(&self, name: &str, cluster: &str, claim_uid: &str) -> Result<bool, Error> {
         let (paths, _lock) = (self.paths(name)?, self.lock()?);
         if self.is_used(&paths.live).map_err(failed("list", &self.pods))? {
@@ -245,8 +248,8 @@ impl Directory {
         self.paths(name)?.take_back()
     }
 
-    /// Adds `step` to a volume's time in the trash, or condemns it after `period`. The caller has just verified that `cluster` has no
-    /// such volume.
+    /// Adds `step` to a volume's time in the trash, or marks the volume for erasure once that time reaches
+    /// `period`. The caller must have just verified that the PersistentVolume does not exist in `cluster`.
     pub(crate) fn age(
         &self,
         name: &str,
@@ -257,14 +260,15 @@ impl Directory {
         let (paths, _lock) = (self.paths(name)?, self.lock()?);
         let is_ours = paths.read_record().is_some_and(|record| record.cluster == cluster);
         match paths.read_waited().filter(|_| is_ours) {
-            // Compared before adding, because the volume arrived in the middle of its first step.
+            // Compare before adding `step`, because the volume entered the trash partway through its first
+            // interval.
             Some(waited) if waited >= period => paths.condemn(),
             Some(waited) => paths.write_waited(waited.saturating_add(step)),
             None => remove_file(&paths.waited),
         }
     }
 
-    /// Erases condemned volumes. This can take minutes, so it does not hold the lock.
+    /// Erases the volumes marked for erasure. This can take minutes, so it does not hold the lock.
     pub(crate) fn erase_condemned(&self) -> Result<(), Error> {
         let (trash, mut outcome) = (self.volumes.join(TRASH), Ok(()));
         for path in entries(&trash).map_err(failed("list", &trash))? {
@@ -275,7 +279,8 @@ impl Directory {
         outcome
     }
 
-    /// Names come from the API and from the command line, and must not escape the directory.
+    /// Returns a volume's paths. Validates `name`, which comes from the API or command line, to prevent path
+    /// traversal.
     pub(super) fn paths(&self, name: &str) -> Result<Paths, Error> {
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '.');
         if name.is_empty() || name.starts_with('.') || !name.chars().all(is_allowed) {
@@ -292,7 +297,8 @@ impl Directory {
         })
     }
 
-    /// Excludes other threads and processes. Also creates the trash early, while the disk has space.
+    /// Locks the directory against other threads and processes. Also creates the trash directory in advance,
+    /// in case the disk fills up later.
     pub(super) fn lock(&self) -> Result<File, Error> {
         for path in [&self.volumes, &self.volumes.join(RECORDS), &self.volumes.join(TRASH)] {
             make_dir(path, 0o700).map_err(failed("create", path))?;
@@ -302,7 +308,7 @@ impl Directory {
             .map_err(failed("lock", &self.volumes))
     }
 
-    /// A force-deleted pod may keep running for a while.
+    /// Whether any pod directory links to the volume. A force-deleted pod may keep running for a while.
     pub(super) fn is_used(&self, volume: &Path) -> io::Result<bool> {
         let claims = format!("volumes/kubernetes.io~{}", persistent::PLUGIN);
         for pod in entries(&self.pods)? {
@@ -324,7 +330,7 @@ impl Entry {
 impl Paths {
     pub(super) fn take_back(&self) -> Result<(), Error> {
         remove_file(&self.waited)?;
-        // If the operator has put other files in its place, both copies are kept.
+        // If the operator has placed files at the live path, keep both copies.
         if exists(&self.trashed)? && !has_files(&self.live)? {
             rename(&self.trashed, &self.live)?;
             info!(path = %self.live.display(), "recovered a volume from the trash");
@@ -332,7 +338,7 @@ impl Paths {
         Ok(())
     }
 
-    /// The point of no return.
+    /// Irreversibly marks the volume for erasure.
     fn condemn(&self) -> Result<(), Error> {
         rename(&self.trashed, &self.erasing)?;
         info!(path = %self.trashed.display(), "erasing a volume");
@@ -375,7 +381,8 @@ impl Paths {
             .map(|file| Duration::from_secs(file.len()))
     }
 
-    /// Setting a length is atomic and needs no free block, so the trash of a full disk still expires.
+    /// Stores the time spent in the trash as a file's length. This is atomic and allocates no blocks, so
+    /// trashed volumes still expire on a full disk.
     pub(super) fn write_waited(&self, waited: Duration) -> Result<(), Error> {
         let file = File::options().write(true).create(true).truncate(false).open(&self.waited);
         file.and_then(|file| file.set_len(waited.as_secs()).and_then(|()| file.sync_all()))
@@ -396,7 +403,7 @@ pub(super) fn rename(from: &Path, to: &Path) -> Result<(), Error> {
 }
 
 pub(super) fn remove_file(path: &Path) -> Result<(), Error> {
-    // A read-only file system refuses even if there is no such file.
+    // Check first, because a read-only filesystem fails even if the file does not exist.
     if exists(path)? { fs::remove_file(path).map_err(failed("remove", path)) } else { Ok(()) }
 }
 

@@ -1,4 +1,4 @@
-//! Local persistent volumes: directories of this node.
+//! Local persistent volumes, backed by directories on this node.
 //!
 //! ```text
 //!            first mount        PersistentVolume deleted        trash period, or `kontiki volume purge`
@@ -6,11 +6,13 @@
 //!                           ^--- undeleted, restored or recovered ---'
 //! ```
 //!
-//! - **D1**: data is erased only from the trash, and only after a linearizable read has shown that its cluster has no such volume.
+//! - **D1**: data is erased only from the trash, and only after a linearizable read has shown that its
+//!   cluster has no such volume.
 //! - **D2**: a volume's directory is created once. If it is missing later, pods do not start.
 //!
-//! A provisioned volume is named after the UID of its first claim, so its name is unique and survives an undelete. Its generation is the
-//! UID of the claim that last mounted it: an undeleted claim has a new UID, which an order from before the undelete cannot name.
+//! A provisioned volume is named after the UID of its first claim, so the name is unique and survives an
+//! undelete. The volume's generation is the UID of the claim that last mounted it. An undeleted claim gets a
+//! new UID, so deletion requests issued before the undelete cannot match it.
 
 mod copies;
 mod directory;
@@ -60,9 +62,9 @@ pub enum Error {
     Task(#[from] tokio::task::JoinError),
 }
 
-/// Makes the data of a volume available to a pod: creates its directory at the first use, or takes it out of the trash.
+/// Makes a volume available to a pod by creating its directory on first use or recovering it from the trash.
 ///
-/// `is_ephemeral` means that the pod declares it as an ephemeral volume, which is erased without waiting.
+/// Set `is_ephemeral` for a pod's ephemeral volume, which is erased without the trash retention period.
 pub(crate) async fn open(
     client: &Client,
     directory: Directory,
@@ -85,7 +87,8 @@ pub(crate) async fn open(
 
     let name = refs::name(volume);
     let is_missing = match &opened {
-        // The report can trigger a restore, which must not replace a copy that is newer than the cluster's state.
+        // If the local copy has a different epoch, report the data as missing only if the copy is older. The
+        // report can trigger a restore, which must not replace a copy that is newer than the cluster's state.
         Err(Error::OtherEpoch { found, expected, .. }) => found < expected,
         other => matches!(other, Err(Error::DataMissing { .. })),
     };
@@ -96,7 +99,8 @@ pub(crate) async fn open(
     }
     opened?;
     reported?;
-    // The mark outlives the disk, and is set before any pod can write.
+    // Record on the PersistentVolume that its directory was created, so that the loss of the disk can be
+    // detected later. The annotation is set before any pod can write data.
     if annotation(&volume.metadata, CREATED_ON).is_none() {
         client.merge::<PersistentVolume>("", name, &mark).await?;
     }

@@ -1,12 +1,12 @@
-//! SPDY/3.1, as far as Kubernetes uses it: the server's side of streams that the client opens.
+//! The subset of SPDY/3.1 that Kubernetes uses: the server side of client-initiated streams.
 //!
-//! | module | what it knows |
+//! | module | responsibility |
 //! |---|---|
 //! | [`frame`] | the layout of frames |
 //! | [`headers`] | header blocks and their compression with the protocol's dictionary |
 //! | [`connection`] | streams over one connection |
 //!
-//! Not used and not implemented: streams that the server opens, priorities, settings, credentials.
+//! Server-initiated streams, priorities, settings and credentials are not implemented.
 
 pub mod connection;
 pub mod frame;
