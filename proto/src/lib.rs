@@ -1,4 +1,4 @@
-//! The wire and nothing else.
+//! Generated protobuf and gRPC definitions.
 //!
 //! | module | protocol | spoken between |
 //! |---|---|---|
@@ -10,11 +10,11 @@
 //! | [`csi`] | Container Storage Interface v1 | the node agent and storage drivers |
 //! | [`registration`] | the kubelet's pluginregistration v1 | the node agent and plugins of its node |
 //! | [`device_plugin`] | the kubelet's deviceplugin v1beta1 | the node agent and device plugins |
-//! | [`dra`] | the kubelet's dra v1 | the node agent and drivers of dynamic resource allocation |
-//! | [`pod_resources`] | the kubelet's podresources v1 | the node agent and programs that ask who has which device |
-//! | [`kms`] | Kubernetes KMS v2 | the API server and a key service |
+//! | [`dra`] | the kubelet's dra v1 | the node agent and DRA drivers |
+//! | [`pod_resources`] | the kubelet's podresources v1 | the node agent and device monitoring agents |
+//! | [`kms`] | Kubernetes KMS v2 | the API server and a KMS plugin |
 //!
-//! [`codec`] is how the messages of all of them become bytes.
+//! All services encode their messages with [`codec`].
 
 #![allow(missing_docs, reason = "generated code; the protocol files are the documentation")]
 #![allow(clippy::all, reason = "generated code")]
@@ -23,7 +23,7 @@ pub mod codec;
 
 /// The packages of the etcd v3 API.
 pub mod etcd {
-    /// Descriptions of all of them, as an encoded set of descriptors of files: for who translates messages without knowing them.
+    /// The encoded `FileDescriptorSet` of the etcd packages, for transcoding messages by reflection.
     pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/etcd.bin"));
 
     /// Keys and values.
@@ -61,9 +61,9 @@ pub mod objects {
     tonic::include_proto!("kontiki.objects.v1");
 }
 
-/// What the store can do beyond etcd's API.
+/// Store extensions to the etcd API.
 pub mod store {
-    /// Descriptions of it, as those of [`etcd`](crate::etcd::DESCRIPTORS).
+    /// The encoded `FileDescriptorSet` of this API, like that of [`etcd`](crate::etcd::DESCRIPTORS).
     pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/store.bin"));
 
     tonic::include_proto!("kontiki.store.v1");
@@ -74,32 +74,32 @@ pub mod cri {
     tonic::include_proto!("runtime.v1");
 }
 
-/// The container storage interface, as far as nodes speak it.
+/// The node side of the Container Storage Interface.
 pub mod csi {
     tonic::include_proto!("csi.v1");
 }
 
-/// How plugins of a node make themselves known.
+/// The kubelet plugin registration API.
 pub mod registration {
     tonic::include_proto!("pluginregistration");
 }
 
-/// How device plugins offer the devices of a node.
+/// The kubelet device plugin API.
 pub mod device_plugin {
     tonic::include_proto!("v1beta1");
 }
 
-/// How drivers prepare the devices of a ResourceClaim.
+/// The kubelet dynamic resource allocation (DRA) plugin API.
 pub mod dra {
     tonic::include_proto!("k8s.io.kubelet.pkg.apis.dra.v1");
 }
 
-/// Which devices and CPUs the containers of a node have.
+/// The kubelet pod resources API, which lists each container's devices and CPUs.
 pub mod pod_resources {
     tonic::include_proto!("v1");
 }
 
-/// The key management service of Kubernetes, version 2.
+/// The Kubernetes KMS v2 API.
 pub mod kms {
     tonic::include_proto!("v2");
 }

@@ -1,4 +1,4 @@
-//! How a new group begins with a state that exists already, for example one that was restored from a backup.
+//! Bootstraps a new group from existing state, such as a restored backup.
 
 use std::collections::BTreeMap;
 
@@ -8,12 +8,12 @@ use crate::codec;
 use crate::member::{Member, MemberId};
 use crate::record::{self, LogId, Membership, Position};
 
-/// The position to store in a state from which a new group starts: as if `members` had been initialized as
-/// its first voters, and the log up to there had been compacted.
+/// Returns the position to store in the initial state of a new group. It is equivalent to initializing
+/// `members` as voters and then compacting the log.
 ///
-/// A member whose state has this position needs no [`initialize`](crate::Handle::initialize). A member that
-/// joins later is sent the state, because no log leads to it. All first members must start with the same
-/// state and the same `members`.
+/// A member whose state has this position need not call [`initialize`](crate::Handle::initialize). Members
+/// that join later receive a snapshot, because the log cannot reproduce the state. All initial members must
+/// start with the same state and the same `members`.
 pub fn bootstrap_position(members: &BTreeMap<MemberId, Member>) -> Bytes {
     let first = LogId { term: 0, index: 0 };
     let membership = Membership {

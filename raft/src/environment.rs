@@ -1,6 +1,5 @@
-//! What a member runs on, and what a simulation replaces: the disk of the log, threads that may block,
-//! connections. An [`Observer`] is told of votes and entries, so that a simulation can check them against
-//! Raft's invariants.
+//! The runtime dependencies that a simulation replaces: the log's disk, blocking threads and connections. An
+//! [`Observer`] receives votes and entries so that the simulation can check Raft's invariants.
 
 use std::sync::Arc;
 
@@ -9,19 +8,19 @@ use tonic::transport::{Channel, Endpoint};
 use crate::disk::{Disk, RealDisk};
 use crate::state_machine::{LogIndex, Term};
 
-/// Where blocking work runs, such as reads and writes of a disk.
+/// Where blocking work, such as disk I/O, runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Work {
-    /// On threads that may block. The log has a writer thread of its own.
+    /// On the blocking thread pool. The log has a dedicated writer thread.
     #[default]
     Threads,
-    /// In place, in tasks of the caller's runtime: for simulations, where nothing blocks and one seed must
-    /// give one order.
+    /// Inline in the calling task. Used in simulations, where nothing blocks and execution must be
+    /// deterministic.
     Inline,
 }
 
 impl Work {
-    /// Runs work that may block. An error means that the work panicked, or that the runtime ends.
+    /// Runs blocking work. Fails if the work panics or the runtime is shutting down.
     pub async fn run<T: Send + 'static>(
         self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -33,53 +32,53 @@ impl Work {
     }
 }
 
-/// Makes a connection that is opened when it is first used.
+/// Creates a channel that connects lazily on first use.
 pub type Dial = fn(Endpoint) -> Channel;
 
-/// A log entry as an [`Observer`] is told of it.
+/// A log entry reported to an [`Observer`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ObservedEntry {
-    /// Its index.
+    /// The entry's index.
     pub index: LogIndex,
-    /// Its term.
+    /// The entry's term.
     pub term: Term,
-    /// A checksum of what it carries.
+    /// A checksum of the entry's payload.
     pub digest: u32,
 }
 
-/// A vote as an [`Observer`] is told of it.
+/// A vote reported to an [`Observer`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ObservedVote {
     /// The term.
     pub term: Term,
-    /// Whom the vote is for.
+    /// The member ID of the candidate.
     pub candidate: u64,
-    /// Whether a quorum granted it: then the candidate leads the term.
+    /// Whether a quorum granted the vote, making the candidate the leader of the term.
     pub leads: bool,
 }
 
-/// Is told what a member does, in the order in which the member does it. Its methods must return at once.
+/// Receives a member's Raft actions in order. Its methods must not block.
 pub trait Observer: Send + Sync + 'static {
-    /// The member votes, or accepts a leader. This is not durable yet.
+    /// Called when the member votes or accepts a leader, before the vote is durable.
     fn voted(&self, vote: ObservedVote);
-    /// The member appends an entry to its log. This is not durable yet.
+    /// Called when the member appends an entry, before the entry is durable.
     fn appended(&self, entry: ObservedEntry);
-    /// The member removes all entries from this index on.
+    /// Called when the member removes all entries from index `from` onward.
     fn truncated(&self, from: LogIndex);
-    /// The member applies a committed command.
+    /// Called when the member applies a committed command.
     fn applied(&self, command: ObservedEntry);
 }
 
-/// What a member runs on. The default is this machine, without an observer.
+/// A member's runtime dependencies. The default uses the real disk and network, without an observer.
 #[derive(Clone)]
 pub struct Environment {
-    /// The disk of the log.
+    /// The disk that stores the log.
     pub disk: Arc<dyn Disk>,
-    /// Where blocking work runs.
+    /// The execution mode for blocking work.
     pub work: Work,
-    /// How other members are reached.
+    /// Opens connections to other members.
     pub dial: Dial,
-    /// Who is told what the member does.
+    /// An optional observer of the member's actions.
     pub observer: Option<Arc<dyn Observer>>,
 }
 

@@ -1,6 +1,6 @@
-//! What can go wrong when a member is asked to replicate, read or change the membership.
+//! Errors from proposals, reads and membership changes.
 //!
-//! The one question every caller has is: may I send it again? [`Error::is_retryable`] answers it.
+//! Use [`Error::is_retryable`] to check whether a request can safely be retried.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use crate::member::MemberId;
 /// Failure of an operation on a member.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Error {
-    /// No leader was known for as long as the caller was prepared to wait. The command was not proposed.
+    /// No leader was known before the timeout. The command was not proposed.
     #[error("the group has no leader")]
     NoLeader,
     /// The leader could not be reached. The command was not proposed.
@@ -18,58 +18,58 @@ pub enum Error {
     NotSent {
         /// The member that was tried last.
         to: MemberId,
-        /// What the transport said.
+        /// The transport error.
         detail: String,
     },
-    /// The command may or may not have been, or may yet be, applied.
+    /// The outcome is unknown: the command may have been applied, or may still be.
     #[error("outcome of {action} is unknown: {detail}")]
     Unknown {
-        /// What was being done.
+        /// The attempted operation.
         action: &'static str,
-        /// Why its outcome was lost.
+        /// Why the outcome is unknown.
         detail: String,
     },
     /// A read could not be confirmed in time. Nothing changed.
     #[error("could not confirm a read: {detail}")]
     ReadNotConfirmed {
-        /// What was missing.
+        /// Why the confirmation failed.
         detail: String,
     },
     /// The member was stopped.
     #[error("the member has stopped")]
     Stopped,
-    /// The disk below the log or the state failed, or does not do what it must (invariant S7).
+    /// The storage of the log or the state machine failed or violated its contract (invariant S7).
     #[error("{action} failed: {detail}")]
     Storage {
-        /// What was being done.
+        /// The operation that failed.
         action: &'static str,
-        /// What is wrong.
+        /// A description of the failure.
         detail: String,
-        /// The cause, where there is one.
+        /// The underlying error, if any.
         #[source]
         source: Option<Arc<dyn std::error::Error + Send + Sync>>,
     },
-    /// The log or the state is not what was written: this member must be replaced by a new one (invariant S7).
+    /// The log or the state is corrupted, and this member must be replaced (invariant S7).
     #[error("{action} failed: {detail}")]
     Damaged {
-        /// What was being done.
+        /// The operation that detected the corruption.
         action: &'static str,
-        /// What is wrong.
+        /// A description of the corruption.
         detail: String,
     },
-    /// The other side belongs to another cluster, or is not who it was taken for.
+    /// The peer belongs to another cluster or is not the expected member.
     #[error("foreign member: {detail}")]
     ForeignCluster {
-        /// Who met whom.
+        /// A description of the identity mismatch.
         detail: String,
     },
     /// The group already has members.
     #[error("the group is already initialized")]
     AlreadyInitialized,
-    /// The membership cannot be changed in this way, or not now.
+    /// The membership change is invalid or currently not possible.
     #[error("membership: {0}")]
     Membership(String),
-    /// The membership change would leave too few members that respond.
+    /// The membership change would leave too few responsive members.
     #[error("membership: unhealthy cluster")]
     Unhealthy,
     /// A command is larger than the log accepts.
@@ -80,41 +80,41 @@ pub enum Error {
         /// The limit in bytes.
         limit: usize,
     },
-    /// Too much is in flight. The command was not proposed.
+    /// Too many requests are in flight. The command was not proposed.
     #[error("too many {what} in flight")]
     Overloaded {
-        /// What there is too much of.
+        /// The kind of request that hit the limit.
         what: &'static str,
     },
-    /// The disk of the leader's log is full. The command was not proposed.
+    /// The leader's log disk is full. The command was not proposed.
     #[error("no space is left for the log")]
     NoSpace,
-    /// The options contradict each other.
+    /// The options are invalid or inconsistent.
     #[error("option {option}: {detail}")]
     Options {
-        /// The option at fault.
+        /// The name of the invalid option.
         option: &'static str,
-        /// What is wrong with it.
+        /// Why the option is invalid.
         detail: String,
     },
-    /// A directory of the member cannot be used.
+    /// One of the member's directories is unusable.
     #[error("cannot use {path}: {detail}")]
     Directory {
-        /// Which directory.
+        /// The directory's path.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system error.
         detail: String,
     },
-    /// The peer connection cannot be set up with the given keys.
+    /// The peer TLS configuration is invalid.
     #[error("peer TLS: {detail}")]
     Tls {
-        /// What is wrong with the keys.
+        /// A description of the problem.
         detail: String,
     },
 }
 
 impl Error {
-    /// Whether the same command may be sent again at once, without the risk of applying it twice.
+    /// Whether the command can be retried immediately without the risk of applying it twice.
     pub fn is_retryable(&self) -> bool {
         match self {
             Self::NoLeader
@@ -137,7 +137,7 @@ impl Error {
         }
     }
 
-    /// A storage failure with a cause.
+    /// Creates a storage error from an underlying error.
     pub(crate) fn storage(
         action: &'static str,
         source: impl std::error::Error + Send + Sync + 'static,
@@ -145,12 +145,12 @@ impl Error {
         Self::Storage { action, detail: source.to_string(), source: Some(Arc::new(source)) }
     }
 
-    /// A storage failure that we detected ourselves.
+    /// Creates a storage error for a failure that this crate detected.
     pub(crate) fn broken(action: &'static str, detail: impl Into<String>) -> Self {
         Self::Storage { action, detail: detail.into(), source: None }
     }
 
-    /// What is not as it was written.
+    /// Creates an error for corrupted data.
     pub(crate) fn damaged(action: &'static str, detail: impl Into<String>) -> Self {
         Self::Damaged { action, detail: detail.into() }
     }

@@ -1,19 +1,18 @@
-//! Replicates bytes with Raft; knows no keys.
+//! Replicates opaque commands with Raft.
 //!
-//! # The problem
+//! # Overview
 //!
-//! A service that keeps state must not lose it with a machine, and must not serve two versions of it. This
-//! crate takes commands, which are bytes, and hands them to a [`StateMachine`] on every member of a group, in
-//! one order, exactly once, each only after a majority has it on disk.
+//! A stateful service must survive machine failures without losing data or serving divergent state. This
+//! crate applies opaque commands to a [`StateMachine`] on every member of a group, in the same order and
+//! exactly once, after a majority has persisted them.
 //!
-//! # The promise
+//! # Guarantees
 //!
-//! A command acknowledged by [`Handle::propose`] is applied on every member that lives long enough, survives
-//! the loss of any minority of the members and of the power of all of them, and is seen by every
-//! [`Handle::read_index`] that begins after the acknowledgement, on whatever member. Every member takes every
-//! request.
+//! A command acknowledged by [`Handle::propose`] is eventually applied on every live member. It survives the
+//! loss of any minority and a power failure of all members, and is visible after every later
+//! [`Handle::read_index`] on any member. Every member accepts every request.
 //!
-//! # The picture
+//! # Architecture
 //!
 //! ```text
 //!            propose, read_index, members                       other members
@@ -31,99 +30,96 @@
 //! └────────────────────────────────────────────────────────────────────────────────┘
 //! ```
 //!
-//! | module | knows | must not know |
+//! | module | responsible for | must not know |
 //! |---|---|---|
-//! | `node` | the parts of a member, and the tasks that watch over them | how agreement is reached |
-//! | `routing` | who leads, and how a request gets there | what requests do |
-//! | `adapter` | openraft, and nothing else may | files, sockets |
-//! | `log` | entries, votes, syncs, damage | why they are written |
-//! | `snapshot` | directories and chunks | what the files hold |
+//! | `node` | a member's components and their supervisor tasks | how consensus works |
+//! | `routing` | routing requests to the leader | what requests do |
+//! | `adapter` | all use of openraft | files, sockets |
+//! | `log` | entries, votes, syncs, corruption detection | why they are written |
+//! | `snapshot` | directories and chunks | file contents |
 //! | `network` | URLs, keys, identities, deadlines | what messages mean |
-//! | `request`, `record`, `codec` | the format of everything on disk and wire | behaviour |
-//! | [`disk`] | files, names, what is durable | what they hold |
-//! | `failure` | the first failure of storage, which stops the member | what failed |
-//! | [`metrics`] | what is counted and timed | who reports it |
+//! | `request`, `record`, `codec` | disk and wire formats | behavior |
+//! | [`disk`] | files, directories, durability | file contents |
+//! | `failure` | the first storage failure, which stops the member | what failed |
+//! | [`metrics`] | counters and histograms | how they are exported |
 //!
-//! # The life of a write
+//! # Write path
 //!
-//! 1. `propose` on a member that does not lead forwards the command to the leader, in one message with others
-//!    that are ready, and waits. On the leader the command enters the queue of openraft's core, which gives
-//!    each command in the queue an index, and appends them.
-//! 2. The entries are in memory and readable. At the same time the writer thread seals, writes and syncs
-//!    them, and one stream per peer carries them away. Messages are pipelined: the next leaves while the peer
-//!    syncs the last. Commands that arrive during a sync share the next one, but none waits for others to
-//!    come.
-//! 3. When a majority, which may or may not include the leader, has synced an entry, it is committed. The
-//!    machine gets all committed commands at hand as one [`Batch`], on a thread that may block, and the
-//!    responses go out.
+//! 1. On a follower, `propose` forwards the command to the leader, batched with other pending commands, and
+//!    waits. On the leader, the command is queued for openraft's core, which assigns indexes to all queued
+//!    commands and appends them.
+//! 2. The entries are now readable from memory. The writer thread checksums, writes and syncs them while one
+//!    pipelined stream per peer replicates them. Commands that arrive during a sync share the next one, but
+//!    no command is delayed to fill a batch.
+//! 3. An entry is committed once a majority, not necessarily including the leader, has synced it. The state
+//!    machine receives all available committed commands as one [`Batch`] on a blocking thread, and the
+//!    responses are returned.
 //!
-//! The bytes of a command are shared on the way: copied once into the message to each peer, once into the log.
+//! A command's buffer is shared along this path. It is copied only into the log and into the message to each
+//! peer.
 //!
-//! # The life of a read
+//! # Read path
 //!
-//! `read_index` joins the next round. A round asks the leader for its commit index; the leader first commits
-//! an entry of its own term, then has a majority confirm that it still leads, after the question was asked.
-//! The reader returns when the local machine has applied that index. No clock is trusted: a leader that was
-//! paused for an hour fails the round. Reads that arrive during a round share the next. A leader that is the
-//! only voter needs no confirmation, and has itself applied whatever was acknowledged: it answers in place.
+//! `read_index` joins the next round, which requests the leader's commit index. The leader first commits an
+//! entry of its own term, and confirms its leadership with a majority after receiving the request. The call
+//! returns once the local state machine has applied that index. This does not rely on clocks: a leader that
+//! was paused for an hour fails the round. Reads that arrive during a round share the next one. A leader that
+//! is the sole voter responds immediately, because it has applied every acknowledged write.
 //!
 //! # Snapshots
 //!
-//! To shorten the log no file is written but those of the state itself. Every [`Options::snapshot_entries`]
-//! entries, or [`Options::snapshot_bytes`] of commands, the state machine is flushed, and the log before that
-//! may be purged. What stays are the newest [`Options::log_keep_entries`], or fewer if they take more than
-//! [`Options::log_keep_bytes`], and up to 8 GiB that other members need, which are slow or are being sent a
-//! snapshot.
+//! Log compaction writes no snapshot files. The state machine is flushed every [`Options::snapshot_entries`]
+//! entries or [`Options::snapshot_bytes`] of commands, after which earlier entries can be purged. The log
+//! retains the newest [`Options::log_keep_entries`], up to [`Options::log_keep_bytes`], and up to 8 GiB for
+//! members that are slow or are receiving a snapshot.
 //!
-//! An image of the state is made only for a member that lacks entries which are no longer in the log, and
-//! that can be reached. Then [`StateMachine::checkpoint`] makes one, its files travel in chunks with
-//! checksums, are synced, and [`StateMachine::restore`] swaps them in. A crash before the swap leaves files
-//! that are deleted at the next start; a crash after it leaves a log that ends before the state, which is
-//! purged.
+//! A snapshot image (a copy of the state as files) is created only for a reachable member that needs purged
+//! entries. [`StateMachine::checkpoint`] creates it, its files are sent in checksummed chunks and synced, and
+//! [`StateMachine::restore`] swaps them in. If the receiver crashes before the swap, it deletes the files at
+//! startup. If it crashes after the swap, its log is behind the state and is purged.
 //!
 //! # Invariants
 //!
-//! | tag | invariant | kept by |
+//! | tag | invariant | enforced by |
 //! |---|---|---|
-//! | S2 | an acknowledged write survives kill -9 of every member at once | `log::writer` completes jobs after the sync; `log::retention` keeps what the state does not hold durably |
-//! | S4 | a linearizable read is never older than any write acknowledged before it began, pauses included | `routing::read_index`: a quorum round per burst, begun after every read of it; `adapter::outbound`: no old answer counts for a new heartbeat |
+//! | S2 | an acknowledged write survives kill -9 of every member at once | `log::writer` completes jobs after the sync; `log::retention` keeps entries that the state machine has not flushed |
+//! | S4 | a linearizable read sees every write acknowledged before it started, even across process pauses | `routing::read_index`: one quorum round per batch, started after all its reads arrived; `adapter::outbound`: an old response never acknowledges a new heartbeat |
 //! | S5 | members at the same index have the same state | `adapter::machine`: the state machine sees commands only, each once, in log order; the position is stored with their effects |
-//! | S6 | vote and entries are durable before anyone is told; completions are in order; the log has no holes | `log::writer`: one queue, one thread, one write-ahead log for both; `log::journal` and `log::memory` refuse a gap |
-//! | S7 | an I/O error stops the member, sync is never retried, a damaged member never votes, leads or serves | `failure`; `log::journal` writes nothing after an error; `log::recovery` verifies the whole log before the member starts; `network::incarnations` refuses members without their data |
-//! | S8 | every queue, batch, buffer, cache and message has a bound | `limits`: callers wait or are told [`Error::Overloaded`] |
+//! | S6 | votes and entries are durable before they are acknowledged; completions are in order; the log has no gaps | `log::writer`: one queue, one thread, one write-ahead log for both; `log::journal` and `log::memory` reject gaps |
+//! | S7 | an I/O error stops the member, sync is never retried, a corrupted member never votes, leads or serves | `failure`; `log::journal` writes nothing after an error; `log::recovery` verifies the whole log at startup; `network::incarnations` rejects members that lost their data |
+//! | S8 | every queue, batch, buffer, cache and message is bounded | `limits`: callers wait or get [`Error::Overloaded`] |
 //!
-//! How damage is found: each entry carries a checksum over its index and bytes, and a chain over all entries
-//! before it; each record of the log says what was durable before it, so that a torn end, which was never
-//! acknowledged, is dropped and anything else that is missing is noticed; a superblock beside the log
-//! remembers how long it was; no entry may be newer than the vote. A member that finds damage refuses to
-//! start and must be replaced by one with a new id.
+//! Several checks detect corruption. Each entry has a checksum of its index and contents, and a checksum
+//! chained over all earlier entries. Each log record stores the durable position at the time of writing,
+//! which distinguishes an unacknowledged torn tail from lost data. A separate superblock stores the log's
+//! minimum length, and no entry may be newer than the vote. A corrupted member refuses to start and must be
+//! replaced under a new ID.
 //!
-//! A member that lost its disk forgot its votes. Each log has a random number from its creation, its
-//! incarnation; calls and answers carry it, members remember it of each other, and one that returns with
-//! another incarnation ends with an error that says to add it under a new id. Ids of members that were once
-//! seen are not given away again.
+//! A member that lost its disk has also lost its votes. To detect this, each log gets a random incarnation
+//! number when it is created. Requests and responses carry it, and members remember each other's. A member
+//! that returns with a different incarnation stops with an error that says to add it under a new ID. Member
+//! IDs are never reused.
 //!
-//! A disk that hangs makes a leader step aside within one election timeout, and no member stands for election
-//! before its disk works again. A full disk is no error: space is made before anything is written, some is
-//! kept for votes, and proposals are refused with [`Error::NoSpace`] until there is more; reads go on.
-//! [`Options::log_reserve_bytes`] are left to the state, which needs them to be flushed, without which the
-//! log cannot be purged. Whoever watches the disk can tell the member in time that space becomes short
-//! ([`Handle::set_short_of_space`]): then the log keeps little.
+//! A leader with a stalled disk steps aside within one election timeout, and no member campaigns until its
+//! disk recovers. A full disk is not fatal: space is preallocated before each write, some is reserved for
+//! votes, and proposals fail with [`Error::NoSpace`] while reads continue. The log leaves
+//! [`Options::log_reserve_bytes`] free so that the state machine can flush, which purging requires. The
+//! caller can report low disk space with [`Handle::set_low_disk_space`] to minimize log retention.
 //!
 //! # Limits
 //!
-//! Commands up to [`Options::command_bytes_max`] (8 MiB); some 64 thousand proposals in flight per member;
-//! membership and position within 64 KiB, which is some hundreds of members. After a power failure the
-//! superblock may be some seconds old, so damage to the very last write before it looks like a torn end and
-//! goes unnoticed; damage before that does not. A caller whose command is under way while its leader is
-//! removed may wait for its whole timeout and is then told [`Error::Unknown`].
+//! Commands are limited to [`Options::command_bytes_max`] (8 MiB), in-flight proposals to about 64,000 per
+//! member, and the membership and position to 64 KiB, or a few hundred members. After a power failure the
+//! superblock may be a few seconds old, so corruption of the final write looks like a torn tail and goes
+//! undetected. Earlier corruption is detected. If the leader is removed while a command is in flight, the
+//! caller may wait for its full timeout and get [`Error::Unknown`].
 //!
-//! # What is deliberately not done
+//! # Non-goals
 //!
-//! No lease reads: they need clocks to run alike. No retry of a command whose outcome is unknown: only the
-//! layer above can tell whether it is idempotent. No repair of a damaged log from peers: a new member is
-//! simpler and as fast. No listening socket: the caller serves [`Node::service`] beside whatever else it
-//! serves.
+//! Lease reads are not supported, because they require bounded clock drift. Commands with an unknown outcome
+//! are not retried, because only the caller knows whether they are idempotent. A corrupted log is not
+//! repaired from peers, because replacing the member is simpler and just as fast. The crate opens no
+//! listener: the caller adds [`Node::service`] to its own server.
 //!
 //! # Example
 //!
@@ -148,7 +144,7 @@
 //! # }
 //! ```
 
-// What callers use.
+// The public API.
 mod bootstrap;
 mod error;
 mod member;
@@ -156,7 +152,7 @@ mod node;
 mod options;
 mod state_machine;
 
-// From a request to the leader, and from there to the log, the other members and the state machine.
+// The request path: to the leader, then to the log, the peers and the state machine.
 mod adapter;
 mod log;
 mod network;
@@ -164,7 +160,7 @@ mod request;
 mod routing;
 mod snapshot;
 
-// What all of these stand on.
+// Shared foundations.
 mod codec;
 pub mod disk;
 mod environment;
@@ -173,7 +169,7 @@ mod limits;
 pub mod metrics;
 mod record;
 
-// For tests.
+// Test support.
 #[cfg(any(feature = "known-bugs", feature = "testing"))]
 #[doc(hidden)]
 pub mod bugs;

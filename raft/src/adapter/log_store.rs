@@ -1,4 +1,4 @@
-//! Our log as openraft's log storage.
+//! Implements openraft's log storage traits for our log.
 
 use std::fmt::Debug;
 use std::io;
@@ -14,7 +14,7 @@ use crate::failure::StorageFailure;
 use crate::limits;
 use crate::log::Log;
 
-/// The log as openraft uses it. Any failure stops openraft and this member (S7).
+/// Adapts the log to openraft. Any failure stops openraft and this member (S7).
 #[derive(Clone)]
 pub(crate) struct LogStore {
     log: Log,
@@ -68,8 +68,8 @@ impl RaftLogReader<Types> for LogStore {
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<EntryOf<Types>>> {
         let entries = self.entries(start, end, limits::APPEND_BYTES_MAX).await?;
-        // If the first entries were purged meanwhile, those that are left do not continue the follower's log.
-        // None at all is a heartbeat.
+        // If the first entries were purged concurrently, sending the remaining ones would leave a gap in the
+        // follower's log. Return no entries instead, which openraft sends as a heartbeat.
         match entries.first() {
             Some(first) if first.log_id.index() != start => Ok(Vec::new()),
             Some(_) | None => Ok(entries),

@@ -1,8 +1,9 @@
 //! Keeps openraft's routine messages out of the application's log.
 //!
-//! openraft logs every vote and state change at `INFO` and every retry at `WARN`. These are debugging details, so its tasks
-//! run under a subscriber that drops them and forwards everything else. An application that enables `DEBUG` for the target
-//! `openraft` receives all of them. One that already uses [`LOG_FILTER`](super::LOG_FILTER) bypasses this module.
+//! openraft logs every vote and state change at `INFO` and every retry at `WARN`. These are debugging
+//! details, so its tasks run under a subscriber that drops them and forwards everything else. Enabling
+//! `DEBUG` for the `openraft` target shows all messages. Applications that already use
+//! [`LOG_FILTER`](super::LOG_FILTER) bypass this module.
 
 use std::time::Duration;
 
@@ -49,7 +50,8 @@ impl Subscriber for Filtered {
         if is_routine(metadata) { Interest::never() } else { self.0.register_callsite(metadata) }
     }
 
-    /// The process uses the highest level of all subscribers, which include the wrapped one.
+    /// Returns `OFF`, because the global level is the maximum over all subscribers and already accounts for
+    /// the wrapped subscriber.
     fn max_level_hint(&self) -> Option<LevelFilter> {
         Some(LevelFilter::OFF)
     }

@@ -1,15 +1,15 @@
-//! Raft itself, by openraft. This is the only folder that names openraft, and its types go no further, least
-//! of all to disk or wire.
+//! The adapter to openraft, which implements the Raft algorithm. No other module refers to openraft, and its
+//! types never reach the disk or the wire.
 //!
 //! | module | adapts |
 //! |---|---|
-//! | [`group`] | openraft's interface to what a member asks of its group |
+//! | [`group`] | openraft's API to the operations that a member needs |
 //! | [`config`] | our options to its configuration |
 //! | [`log_store`] | our log to its log storage |
 //! | [`machine`] | the caller's state machine to its state machine |
 //! | [`outbound`] | our connections to its network |
-//! | [`inbound`] | what peers send to its interface |
-//! | [`lagging_peers`] | its purges to what members need that are far behind |
+//! | [`inbound`] | inbound peer messages to its API |
+//! | [`lagging_peers`] | its log purging to the needs of lagging members |
 //! | [`logging`] | its log levels to ours |
 //! | [`convert`] | its types to our records and back |
 
@@ -32,12 +32,11 @@ use std::fmt;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// The filter of tracing for what openraft logs. It logs as errors what is normal: changes of the membership
-/// that are refused because another is under way, as when a cluster starts and its members add themselves at
-/// the same time.
+/// A tracing filter for openraft's logs. It also hides routine events that openraft logs as errors, such as
+/// concurrent membership changes that are rejected while members add themselves at cluster startup.
 pub const LOG_FILTER: &str = "openraft=error,openraft::raft::api::management=off";
 
-/// A command as openraft carries it. Shared, never copied.
+/// The command payload of an openraft entry. Clones share the same buffer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Command(pub(crate) Bytes);
 
@@ -48,7 +47,8 @@ impl fmt::Display for Command {
 }
 
 openraft::declare_raft_types!(
-    /// One leader per term, as in the thesis: a term and an index identify an entry.
+    /// openraft's type configuration. As in the Raft thesis, each term has one leader, so a term and an index
+    /// identify an entry.
     pub(crate) Types:
         D = Command,
         R = Bytes,

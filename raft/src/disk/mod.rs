@@ -1,15 +1,15 @@
-//! The disk under the log: files that are written at offsets, names in directories, and when both are durable.
+//! The file system abstraction below the log: positional file I/O, directory entries and their durability.
 //!
-//! It knows bytes and names. It must not know what they mean. There are two implementations: [`RealDisk`],
-//! and [`SimDisk`] for tests, which distinguishes what was synced, crashes on demand, and fails as disks do.
+//! This module must not interpret file contents or names. It has two implementations: [`RealDisk`], and
+//! [`SimDisk`] for tests, which tracks unsynced data and injects crashes and I/O errors.
 //!
-//! The contract, which both keep and the log relies on:
+//! Both implementations provide these guarantees, which the log relies on:
 //!
-//! - What [`File::write_at`] and [`File::preallocate`] did is durable after [`File::sync`] of that file;
-//!   before that a crash may keep any part of it.
-//! - Names made, changed or removed are durable after [`Disk::sync_dir`] of their directory; before that a
-//!   crash may keep any prefix of the changes.
-//! - Writing within what was preallocated and synced needs no more space.
+//! - The effects of [`File::write_at`] and [`File::preallocate`] are durable after [`File::sync`]. Before
+//!   that, any subset may survive a crash.
+//! - Creations, renames and removals are durable after [`Disk::sync_dir`] of their directory. Before that,
+//!   any prefix of them may survive a crash.
+//! - Writing to a preallocated and synced region needs no additional space.
 
 mod real;
 mod sim;
@@ -26,38 +26,38 @@ use futures::future::BoxFuture;
 pub use real::RealDisk;
 pub use sim::{Crash, FaultCounts, SimDisk};
 
-/// A place for files. Paths are absolute or relative as the caller likes, but always the same for the same file.
+/// A file system. Paths may be absolute or relative, but callers must always use the same path for the same
+/// file.
 pub trait Disk: Send + Sync + 'static {
-    /// Creates a directory and those above it, durably; none of it need be new.
+    /// Durably creates a directory and its parents, unless they already exist.
     fn create_dir(&self, path: &Path) -> io::Result<()>;
 
-    /// The names in a directory, in no order.
+    /// Lists the names in a directory, in unspecified order.
     fn list(&self, directory: &Path) -> io::Result<Vec<String>>;
 
-    /// Creates an empty file, in the place of one that may be there.
+    /// Creates an empty file, replacing any existing one.
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>>;
 
-    /// Opens a file that is there.
+    /// Opens an existing file.
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>>;
 
-    /// Gives a file another name in the same directory, in the place of one that may have it. Open files stay
-    /// open.
+    /// Renames a file within its directory, replacing any existing target. Open handles stay valid.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
-    /// Removes a file. Open files stay open.
+    /// Removes a file. Open handles stay valid.
     fn remove(&self, path: &Path) -> io::Result<()>;
 
-    /// Makes the names in a directory durable.
+    /// Makes a directory's entries durable.
     fn sync_dir(&self, directory: &Path) -> io::Result<()>;
 
-    /// Makes sure that nobody else uses what this file guards, for as long as the result lives.
+    /// Locks a file exclusively until the returned guard is dropped. Fails if it is already locked.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>>;
 
-    /// Bytes that may still be written to the file system of this directory.
+    /// Returns the available bytes on the file system that contains `directory`.
     fn free_bytes(&self, directory: &Path) -> io::Result<u64>;
 
-    /// Awaited before a log is opened, and before each write by a log without a thread of its own. A
-    /// simulated disk is slow or hangs here.
+    /// Awaited before opening a log, and before each write if the log has no writer thread. Simulated disks
+    /// inject latency and stalls here.
     fn ready(&self) -> BoxFuture<'static, ()> {
         Box::pin(std::future::ready(()))
     }
@@ -65,20 +65,20 @@ pub trait Disk: Send + Sync + 'static {
 
 /// An open file. Readers and one writer may use it at the same time.
 pub trait File: Send + Sync {
-    /// Its length in bytes.
+    /// Returns the file length in bytes.
     fn size(&self) -> io::Result<u64>;
 
-    /// Reads from an offset until `buffer` is full or the file ends; returns how many bytes.
+    /// Reads from `offset` until `buffer` is full or the file ends. Returns the number of bytes read.
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize>;
 
     /// Writes all of `bytes` at an offset.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
 
-    /// Extends the file with zeros that are really written, so that a later write within changes bytes and
-    /// nothing else. When it fails for want of space the file is as long as what was written.
+    /// Extends the file by writing zeros, so that later writes in that region change no metadata. If the disk
+    /// fills up, the file keeps the length written so far.
     fn preallocate(&self, size: u64) -> io::Result<()>;
 
-    /// Makes everything written durable. After a failure nothing is known of what was written since the last
-    /// success.
+    /// Makes all writes durable. After a failure, the state of all writes since the last successful sync is
+    /// unknown.
     fn sync(&self) -> io::Result<()>;
 }

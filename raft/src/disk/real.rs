@@ -1,4 +1,4 @@
-//! The disk of this machine.
+//! The disk implementation backed by the local file system.
 
 use std::fs;
 use std::io;
@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use super::{Disk, File};
 
-/// Zeros written at a time, in bytes. A larger write creates a large folio in the page cache, and every later append
-/// marks the whole folio dirty.
+/// Chunk size for zero-filling, in bytes. It is kept small because a larger write creates a large folio (a
+/// multi-page unit) in the page cache, and every later append would mark the whole folio dirty.
 const ZEROS: usize = 4 << 10;
 
-/// The file systems of this machine, through the standard library. `sync` is fdatasync.
+/// The local file system, accessed through the standard library. `sync` uses fdatasync.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealDisk;
 
@@ -62,7 +62,8 @@ impl Disk for RealDisk {
     }
 }
 
-/// Opens a file without readahead, which also creates large folios (see [`ZEROS`]). The log reads in large chunks anyway.
+/// Opens a file with readahead disabled, because readahead creates large folios (see [`ZEROS`]). The log
+/// already reads in large chunks.
 fn open(options: &mut fs::OpenOptions, path: &Path) -> io::Result<Arc<dyn File>> {
     let file = options.read(true).write(true).open(path)?;
     #[cfg(target_os = "linux")]

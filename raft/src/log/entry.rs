@@ -1,4 +1,4 @@
-//! A log entry in memory. Its command shares the buffer in which it arrived.
+//! An in-memory log entry. The command references the receive buffer without copying.
 
 use bytes::Bytes;
 
@@ -6,7 +6,7 @@ use crate::codec;
 use crate::limits::ENTRY_OVERHEAD_BYTES;
 use crate::record::{self, LogId, Membership};
 
-/// What an entry carries.
+/// The payload of a log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Payload {
     Blank,
@@ -22,7 +22,7 @@ pub(crate) struct Entry {
 }
 
 impl Entry {
-    /// The memory that it takes, for the bounds of queues and caches.
+    /// Estimated memory usage in bytes, for queue and cache limits.
     pub(crate) fn bytes(&self) -> usize {
         let payload = match &self.payload {
             Payload::Blank => 0,
@@ -32,7 +32,7 @@ impl Entry {
         ENTRY_OVERHEAD_BYTES + payload
     }
 
-    /// The same entry with memory of its own, so that it does not keep the larger buffer that it was read from.
+    /// Copies the command so that the entry does not keep a larger source buffer alive.
     pub(crate) fn compact(self) -> Self {
         let payload = match self.payload {
             Payload::Command(command) => Payload::Command(Bytes::copy_from_slice(&command)),
@@ -50,7 +50,7 @@ impl Entry {
         }
     }
 
-    /// The entry as it is written and sent.
+    /// Returns the entry's disk and wire representation.
     pub(crate) fn as_record(&self) -> record::Entry<'_> {
         let payload = match &self.payload {
             Payload::Blank => record::Payload::Blank,
@@ -60,7 +60,7 @@ impl Entry {
         record::Entry { id: self.id, payload }
     }
 
-    /// From a record that borrows from `buffer`.
+    /// Creates an entry from a record that borrows from `buffer`, without copying.
     pub(crate) fn from_record(record: record::Entry<'_>, buffer: &Bytes) -> Self {
         let payload = match record.payload {
             record::Payload::Blank => Payload::Blank,
@@ -70,7 +70,7 @@ impl Entry {
         Self { id: record.id, payload }
     }
 
-    /// From the bytes of one record.
+    /// Decodes an entry from the bytes of one record.
     pub(crate) fn decode(buffer: &Bytes) -> Result<Self, codec::DecodeError> {
         Ok(Self::from_record(codec::decode(buffer)?, buffer))
     }

@@ -1,6 +1,6 @@
-//! What a member counts and times, as atomics that whoever reports metrics reads.
+//! A member's counters and histograms, stored as atomics for an exporter to read.
 //!
-//! Times must not decide anything: the member itself reads none of them.
+//! Timings must not affect behavior, so the member never reads them.
 
 mod histogram;
 mod peer;
@@ -17,7 +17,7 @@ pub use self::peer::{PeerMetrics, PeerSample, Reachability};
 use crate::limits::PEERS_COUNTED_MAX;
 use crate::member::MemberId;
 
-/// All metrics of a member. Cheap to clone; all clones count together.
+/// All metrics of a member. Clones share the same counters.
 #[derive(Clone, Debug, Default)]
 pub struct Metrics {
     shared: Arc<Shared>,
@@ -38,7 +38,7 @@ struct Shared {
 impl Default for Shared {
     fn default() -> Self {
         Self {
-            // The buckets of etcd's metric of the same meaning.
+            // The buckets match those of the equivalent etcd metric.
             syncs: Timed::new(Duration::from_millis(1)),
             writes: Histogram::new(Duration::from_millis(1)),
             written_bytes: AtomicU64::new(0),
@@ -52,49 +52,48 @@ impl Default for Shared {
 }
 
 impl Metrics {
-    /// Writes to the log, each with its sync.
+    /// Durations of log writes, including the fsync.
     pub fn syncs(&self) -> &Timed {
         &self.shared.syncs
     }
 
-    /// Writes to the log without their syncs: they take as long as the kernel needs to copy them into its
-    /// page cache.
+    /// Durations of log writes to the page cache, excluding the fsync.
     pub fn writes(&self) -> &Histogram {
         &self.shared.writes
     }
 
-    /// Bytes written to the log since the start.
+    /// Bytes written to the log since startup.
     pub fn written_bytes(&self) -> u64 {
         self.shared.written_bytes.load(Ordering::Relaxed)
     }
 
-    /// What is counted of each other member.
+    /// Returns the current metrics of each peer.
     pub fn peers(&self) -> Vec<(MemberId, PeerSample)> {
         self.shared.peers.read().iter().map(|(id, peer)| (*id, peer.sample())).collect()
     }
 
-    /// Heartbeats that this member, as the leader, sent more than one interval too late.
+    /// The number of heartbeats that this member sent more than one interval late while it was the leader.
     pub fn late_heartbeats(&self) -> u64 {
         self.shared.late_heartbeats.load(Ordering::Relaxed)
     }
 
-    /// Proposals that ended with an error. Their commands may have been applied nevertheless.
+    /// The number of failed proposals. Their commands may still have been applied.
     pub fn proposals_failed(&self) -> u64 {
         self.shared.proposals_failed.load(Ordering::Relaxed)
     }
 
-    /// Rounds of linearizable reads that found no leader in time.
+    /// The number of linearizable read batches that timed out waiting for a leader.
     pub fn reads_failed(&self) -> u64 {
         self.shared.reads_failed.load(Ordering::Relaxed)
     }
 
-    /// How often another member began to lead.
+    /// The number of leader changes observed.
     pub fn leader_changes(&self) -> u64 {
         self.shared.leader_changes.load(Ordering::Relaxed)
     }
 
-    /// The metrics of another member, to be kept by whoever counts often. Beyond [`PEERS_COUNTED_MAX`]
-    /// members nothing is remembered.
+    /// Returns a peer's metrics, which hot paths should cache. Peers beyond [`PEERS_COUNTED_MAX`] get
+    /// untracked metrics.
     pub(crate) fn peer(&self, id: MemberId) -> Arc<PeerMetrics> {
         if let Some(known) = self.shared.peers.read().get(&id) {
             return Arc::clone(known);
@@ -106,14 +105,14 @@ impl Metrics {
         Arc::clone(peers.entry(id).or_default())
     }
 
-    /// Forgets members that `keep` refuses and that nobody counts for any more: a member that was just added
-    /// may have connections before the caller knows it.
+    /// Drops the metrics of peers that `keep` rejects, unless they are still in use. A new member may have
+    /// connections before the caller knows about it.
     pub(crate) fn retain(&self, keep: impl Fn(MemberId) -> bool) {
         let mut peers = self.shared.peers.write();
         peers.retain(|id, peer| keep(*id) || Arc::strong_count(peer) > 1);
     }
 
-    /// Counts a write to the log. `written_bytes` is the total since the start.
+    /// Records a log write. `written_bytes` is the total since startup.
     pub(crate) fn wrote(&self, duration: Duration, written_bytes: u64) {
         self.shared.writes.observe(duration);
         self.shared.written_bytes.store(written_bytes, Ordering::Relaxed);

@@ -1,6 +1,6 @@
-//! How members reach each other: connections to the others, and the gRPC service that the others call.
+//! The peer transport: outbound connections and the inbound gRPC service.
 //!
-//! It knows URLs, keys, identities and deadlines. Messages are bytes here: what they mean it must not know.
+//! This module handles URLs, TLS, identities and deadlines. It must treat messages as opaque bytes.
 
 mod identity;
 pub(crate) mod incarnations;
@@ -13,14 +13,14 @@ pub(crate) use peers::{CallError, Lane, Peers};
 pub use service::Service;
 pub(crate) use service::{Chunks, Frames, PeerHandler, Replies};
 
-/// Keys for connections to peers, all PEM.
+/// PEM-encoded TLS credentials for peer connections.
 #[derive(Clone, PartialEq, Eq)]
 pub struct PeerTls {
-    /// Authorities that sign members' certificates.
+    /// The CA certificates that sign member certificates.
     pub ca_pem: Vec<u8>,
     /// This member's certificate chain.
     pub cert_pem: Vec<u8>,
-    /// Its private key.
+    /// This member's private key.
     pub key_pem: Vec<u8>,
 }
 

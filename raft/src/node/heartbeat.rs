@@ -1,4 +1,4 @@
-//! Sends heartbeats for as long as this member leads, and looks who answers.
+//! Sends heartbeats while this member is the leader, and tracks peer reachability.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use super::reachability;
 use crate::adapter::group::Group;
 use crate::metrics::Metrics;
 
-/// Works until the group has ended. A member that does not answer for `silence_max` counts as unreachable.
+/// Runs until the group stops. A member that does not respond for `silence_max` is considered unreachable.
 pub(super) async fn send(group: Arc<Group>, interval: Duration, silence_max: Duration, metrics: Metrics) {
     let mut ticks = tokio::time::interval(interval);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -21,8 +21,8 @@ pub(super) async fn send(group: Arc<Group>, interval: Duration, silence_max: Dur
         }
         sent = leads.then(Instant::now);
         reachability.look(leads, &metrics, || group.status());
-        // A lone member has no peer to send to or to lose an election to, so it sleeps until the membership changes.
-        // Only a heartbeat restores contact with the quorum, so the member must already report itself as the leader.
+        // A single-member group needs no heartbeats, so sleep until the membership changes. The member must
+        // already report itself as the leader, because only a heartbeat restores quorum contact.
         if group.reads.is_whole_group() && group.leadership.now().is_self {
             let alone = async {
                 while timeout(silence_max, changes.next()).await.is_err() && group.reads.is_whole_group() {}

@@ -1,8 +1,8 @@
-//! Completes changes of the membership that a former leader began.
+//! Completes membership changes that a previous leader started.
 //!
-//! A change of voters has two steps. The leader that writes the first entry usually writes the second as
-//! well. If it is lost in between, the group stays in the joint configuration and needs a quorum of both the
-//! old and the new voters for everything, until this task of the next leader ends it.
+//! Changing voters takes two log entries, usually from the same leader. If that leader fails between them,
+//! the group stays in the joint configuration and needs quorums of both the old and the new voters until this
+//! task completes the change on the next leader.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use tokio::time::MissedTickBehavior;
 use crate::adapter::group::Group;
 use crate::limits;
 
-/// Works until aborted.
+/// Periodically completes abandoned membership changes. Runs until aborted.
 pub(super) async fn complete(group: Arc<Group>) {
     let mut ticks = tokio::time::interval(limits::CHANGE_STEP_MAX);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -19,7 +19,7 @@ pub(super) async fn complete(group: Arc<Group>) {
     loop {
         ticks.tick().await;
         let now = group.membership.joint_since();
-        // A joint configuration that was there an interval ago has been left alone.
+        // A joint configuration that has lasted a full interval is considered abandoned.
         if now.is_some() && now == before {
             group.membership.leave_joint().await;
         }

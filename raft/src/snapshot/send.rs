@@ -1,4 +1,4 @@
-//! Reads an image in chunks.
+//! Reads a snapshot in chunks for sending.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -11,13 +11,13 @@ use proto::raft::SnapshotChunk;
 use crate::environment::Work;
 use crate::limits;
 
-/// What is still to be read of an image.
+/// The read position within an image.
 struct Cursor {
-    /// The first chunk, until it was sent.
+    /// The header, until it has been sent as the first chunk.
     header: Option<Vec<u8>>,
     total_bytes: u64,
     root: PathBuf,
-    /// The names of the files, relative to `root`, the next one last.
+    /// The remaining file names relative to `root`, in reverse order.
     names: Vec<String>,
     count: u64,
     open: Option<Open>,
@@ -32,7 +32,7 @@ struct Open {
     crc: u32,
 }
 
-/// The image in `root` in chunks, each of which is read when it is asked for. `header` is in the first one.
+/// Streams the image in `root` as lazily read chunks. The first chunk carries `header`.
 pub(crate) fn chunks(
     root: PathBuf,
     header: Vec<u8>,
@@ -44,9 +44,9 @@ pub(crate) fn chunks(
     })
 }
 
-/// Where reading continues.
+/// The state of the chunk stream.
 enum Start {
-    /// Nothing was read yet.
+    /// The files have not been listed yet.
     Files {
         root: PathBuf,
         header: Vec<u8>,

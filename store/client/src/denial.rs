@@ -1,18 +1,18 @@
-//! Why users, roles and permissions refuse a request.
+//! Authentication and authorization errors.
 
-/// Which rule of authentication or authorization refused. The texts are etcd's, without its `etcdserver: ` prefix.
+/// An authentication or authorization error. The messages match etcd's, without the `etcdserver: ` prefix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Denial {
-    /// Auth cannot be switched on without a user root.
+    /// Authentication cannot be enabled without a `root` user.
     #[error("root user does not exist")]
     RootUserMissing,
-    /// Auth cannot be switched on while root has not the role root.
+    /// Authentication cannot be enabled until the `root` user has the `root` role.
     #[error("root user does not have root role")]
     RootRoleMissing,
     /// A user of that name exists already.
     #[error("user name already exists")]
     UserExists,
-    /// A request without a user, or a user without a name.
+    /// The request has no user, or the user name is empty.
     #[error("user name is empty")]
     UserEmpty,
     /// No such user.
@@ -24,40 +24,40 @@ pub enum Denial {
     /// No such role.
     #[error("role name not found")]
     RoleNotFound,
-    /// A role without a name.
+    /// The role name is empty.
     #[error("role name is empty")]
     RoleEmpty,
     /// Wrong user or password.
     #[error("authentication failed, invalid user ID or password")]
     Failed,
-    /// A grant that does not say what.
+    /// The grant request contains no permission.
     #[error("permission not given")]
     PermissionNotGiven,
-    /// The user may not do that.
+    /// The user lacks the required permission.
     #[error("permission denied")]
     PermissionDenied,
-    /// The user has not the role that is to be revoked.
+    /// The user does not have the role to revoke.
     #[error("role is not granted to the user")]
     RoleNotGranted,
-    /// The role has not the permission that is to be revoked.
+    /// The role does not have the permission to revoke.
     #[error("permission is not granted to the role")]
     PermissionNotGranted,
-    /// Auth is switched off.
+    /// Authentication is disabled.
     #[error("authentication is not enabled")]
     NotEnabled,
-    /// The token is unknown, has ended, or is not what its signature says.
+    /// The token is unknown or expired, or its signature is invalid.
     #[error("invalid auth token")]
     InvalidToken,
-    /// A change that would lock everybody out, or makes no sense.
+    /// The change is invalid or would lock out all users.
     #[error("invalid auth management")]
     InvalidManagement,
-    /// Users or roles have changed since the caller was identified.
+    /// Users or roles have changed since the caller was authenticated.
     #[error("revision of auth store is old")]
     OldRevision,
 }
 
 impl Denial {
-    /// All of them. Answers in the log name them by their place here: only ever add at the end.
+    /// All variants. Encoded responses refer to them by index, so add new ones only at the end.
     pub const ALL: [Self; 17] = [
         Self::RootUserMissing,
         Self::RootRoleMissing,
@@ -78,12 +78,12 @@ impl Denial {
         Self::OldRevision,
     ];
 
-    /// The denial with this text.
+    /// Looks up a variant by its message.
     pub fn of_text(text: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|denial| denial.to_string() == text)
     }
 
-    /// The denial that a member's message tells.
+    /// Parses a gRPC status message with the `etcdserver: ` prefix.
     pub fn of_status(message: &str) -> Option<Self> {
         Self::of_text(message.strip_prefix("etcdserver: ")?)
     }

@@ -1,17 +1,17 @@
-//! Why the store refused or failed.
+//! Store errors.
 
 use crate::{Denial, Revision};
 
-/// What can go wrong with a request to the store.
+/// An error from a store request.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Error {
-    /// The revision asked for is no longer kept.
+    /// The requested revision has been compacted.
     #[error("required revision has been compacted (the oldest kept is {})", oldest.0)]
     Compacted {
         /// The oldest revision that can still be read.
         oldest: Revision,
     },
-    /// The revision asked for does not exist yet.
+    /// The requested revision does not exist yet.
     #[error("required revision is a future revision (the newest is {})", newest.0)]
     FutureRevision {
         /// The newest revision.
@@ -20,34 +20,34 @@ pub enum Error {
     /// No such lease.
     #[error("requested lease not found")]
     LeaseNotFound,
-    /// A lease of that id exists already.
+    /// A lease with this ID already exists.
     #[error("lease already exists")]
     LeaseExists,
-    /// The caller is not known, or may not do that.
+    /// Authentication or authorization failed.
     #[error("{0}")]
     Denied(Denial),
-    /// The request itself is wrong.
+    /// The request is invalid.
     #[error("{0}")]
     Invalid(String),
     /// The request exceeds a limit.
     #[error("request is too large: {0}")]
     TooLarge(String),
-    /// A consumer did not keep up and lost its place.
+    /// A watch was canceled because its consumer fell behind.
     #[error("the consumer fell behind and was cut off")]
     Slow,
-    /// Disk space is used up; reads go on, writes are refused.
+    /// The store is out of space. Reads still work, but writes are rejected.
     #[error("no space: {0}")]
     NoSpace(String),
-    /// The member cannot serve the request now. Another member may.
+    /// This member cannot currently serve the request, but another member may be able to.
     #[error("store unavailable: {0}")]
     Outage(Outage),
     /// The connection failed or a limit is reached. The outcome of a write is unknown.
     #[error("store unavailable: {0}")]
     Unavailable(String),
-    /// The request took too long. The outcome of a write is unknown.
+    /// The request timed out. The outcome of a write is unknown.
     #[error("store timed out: {0}")]
     Timeout(String),
-    /// A broken invariant of the store's; an operator must look.
+    /// An internal invariant was violated, which requires operator attention.
     #[error("store failed: {0}")]
     Internal(String),
 }
@@ -55,16 +55,16 @@ pub enum Error {
 /// Why a member cannot serve a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Outage {
-    /// It cannot reach a leader. The request had no effect.
+    /// The member cannot reach a leader. The request had no effect.
     #[error("the group has no leader")]
     NoLeader,
     /// Too many requests are waiting. The request had no effect.
     #[error("too many requests")]
     Busy,
-    /// It is a learner. The request had no effect.
+    /// The member is a learner. The request had no effect.
     #[error("rpc not supported for learner")]
     Learner,
-    /// It is shutting down. The outcome of a write is unknown.
+    /// The member is shutting down. The outcome of a write is unknown.
     #[error("the member has stopped")]
     Stopped,
 }

@@ -1,9 +1,10 @@
-//! The contract of the revisioned key-value store, as the layers above see it.
+//! The client interface of the revisioned key-value store.
 //!
-//! [`Kv`] is what the registry is written against. In one process it is implemented by `store::Handle`
-//! without any encoding; across processes by [`remote`] over the etcd v3 gRPC API; in tests by [`memory`].
+//! The registry accesses storage through [`Kv`]. `store::Handle` implements it in process without
+//! serialization, [`remote`] implements it over the etcd v3 gRPC API, and [`memory`] implements it for tests.
 //!
-//! This crate knows keys, values, revisions and leases. It must not know Raft, engines or Kubernetes.
+//! This crate deals with keys, values, revisions and leases. It must not depend on Raft, storage engines or
+//! Kubernetes.
 
 use std::pin::Pin;
 
@@ -25,7 +26,8 @@ pub mod validate;
 pub use denial::Denial;
 pub use error::{Error, Outage};
 
-/// Counter of mutating transactions; 0 means "now" in requests. The first write has revision 2, as in etcd.
+/// A counter incremented by each mutating transaction. In requests, 0 means the latest revision. As in etcd,
+/// the first write has revision 2.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Revision(pub i64);
 
@@ -33,14 +35,14 @@ pub struct Revision(pub i64);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LeaseId(pub i64);
 
-/// One key at one revision.
+/// A key-value pair at a specific revision.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyValue {
     /// The key.
     pub key: Bytes,
-    /// The value; empty in a deletion or when only keys were asked for.
+    /// The value. Empty for deletions and keys-only reads.
     pub value: Bytes,
-    /// Revision at which the key was created after its last deletion.
+    /// The revision at which the key was most recently created.
     pub create_revision: Revision,
     /// Revision of the last change.
     pub mod_revision: Revision,
@@ -50,7 +52,7 @@ pub struct KeyValue {
     pub lease: LeaseId,
 }
 
-/// Which keys: one, a half-open interval, or everything from a key on.
+/// A key selection: a single key, a half-open interval, or all keys from a start key onward.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KeyRange {
     /// Exactly this key.
@@ -59,10 +61,10 @@ pub enum KeyRange {
     Interval {
         /// First key.
         start: Bytes,
-        /// First key after the interval.
+        /// The exclusive end of the interval.
         end: Bytes,
     },
-    /// Every key from `start` on; an empty `start` means all keys.
+    /// All keys greater than or equal to the given key. An empty key selects all keys.
     From(Bytes),
 }
 
@@ -81,7 +83,7 @@ impl KeyRange {
         Self::From(start)
     }
 
-    /// Whether `key` lies inside.
+    /// Whether the range contains `key`.
     pub fn contains(&self, key: &[u8]) -> bool {
         match self {
             Self::Key(only) => only == key,
@@ -94,17 +96,17 @@ impl KeyRange {
 /// A read of a range of keys in key order.
 #[derive(Clone, Debug)]
 pub struct Range {
-    /// Which keys.
+    /// The keys to read.
     pub keys: KeyRange,
-    /// At which revision; `Revision(0)` for the newest.
+    /// The revision to read at, or `Revision(0)` for the latest.
     pub revision: Revision,
-    /// At most this many; 0 for no limit.
+    /// The maximum number of keys to return, or 0 for no limit.
     pub limit: usize,
     /// Leave values empty.
     pub keys_only: bool,
     /// Return only the count.
     pub count_only: bool,
-    /// Answer from this member without asking the quorum: possibly stale.
+    /// Read from the local member without quorum confirmation. The result may be stale.
     pub serializable: bool,
 }
 
@@ -122,20 +124,20 @@ impl Range {
     }
 }
 
-/// Answer to a [`Range`].
+/// The response to a [`Range`].
 #[derive(Clone, Debug, Default)]
 pub struct RangeResult {
     /// The store's revision when the read was served.
     pub revision: Revision,
-    /// What was found.
+    /// The matching key-value pairs.
     pub kvs: Vec<KeyValue>,
-    /// Whether the limit cut the answer.
+    /// Whether the limit truncated the result.
     pub more: bool,
-    /// How many keys are in the range, whatever the limit.
+    /// The total number of keys in the range, regardless of the limit.
     pub count: i64,
 }
 
-/// What a [`Compare`] looks at.
+/// The field that a [`Compare`] checks, and the value to compare it with.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Target {
     /// Number of changes since creation; 0 when the key does not exist.
@@ -144,7 +146,7 @@ pub enum Target {
     CreateRevision(Revision),
     /// Revision of the last change; 0 when the key does not exist.
     ModRevision(Revision),
-    /// The value. A missing key compares as unequal to everything.
+    /// The value. The comparison always fails for a missing key.
     Value(Bytes),
     /// The lease.
     Lease(LeaseId),
@@ -157,44 +159,44 @@ pub enum Order {
     Equal,
     /// Not equal.
     NotEqual,
-    /// The key's field is less.
+    /// The key's field is less than the target.
     Less,
-    /// The key's field is greater.
+    /// The key's field is greater than the target.
     Greater,
 }
 
-/// A condition of a transaction. Over a range it must hold for every key found.
+/// A transaction condition. For a key range, the condition must hold for every existing key.
 #[derive(Clone, Debug)]
 pub struct Compare {
-    /// Which keys.
+    /// The keys to check.
     pub keys: KeyRange,
-    /// What is compared, and with what.
+    /// The field and the value to compare it with.
     pub target: Target,
-    /// How.
+    /// The comparison operator.
     pub order: Order,
 }
 
 impl Compare {
-    /// The key is unchanged since `revision`; 0 means it does not exist.
+    /// Requires the key's last modification to be at `revision`, or the key to be absent if it is 0.
     pub fn mod_revision(key: impl Into<Bytes>, revision: Revision) -> Self {
         Self { keys: KeyRange::Key(key.into()), target: Target::ModRevision(revision), order: Order::Equal }
     }
 }
 
-/// One step of a transaction.
+/// One operation of a transaction.
 #[derive(Clone, Debug)]
 pub enum Op {
-    /// Read, at the state the transaction has built so far.
+    /// Read a range, including the transaction's earlier writes.
     Range(Range),
     /// Write one key.
     Put {
         /// The key.
         key: Bytes,
-        /// Its new value; ignored with `ignore_value`.
+        /// The new value. Ignored if `ignore_value` is set.
         value: Bytes,
         /// The lease to attach to; 0 for none.
         lease: LeaseId,
-        /// Return the value before.
+        /// Return the previous key-value pair.
         prev_kv: bool,
         /// Keep the current value; the key must exist.
         ignore_value: bool,
@@ -203,12 +205,12 @@ pub enum Op {
     },
     /// Delete every key of a range.
     Delete {
-        /// Which keys.
+        /// The keys to delete.
         keys: KeyRange,
-        /// Return the values before.
+        /// Return the deleted key-value pairs.
         prev_kv: bool,
     },
-    /// A transaction inside the transaction.
+    /// A nested transaction.
     Txn(Txn),
 }
 
@@ -235,19 +237,20 @@ impl Op {
     }
 }
 
-/// If all of `compare` holds then `success`, else `failure`; atomic, one revision.
+/// Runs `success` if all conditions in `compare` hold, and `failure` otherwise. All writes are atomic and
+/// share one revision.
 #[derive(Clone, Debug, Default)]
 pub struct Txn {
     /// The conditions.
     pub compare: Vec<Compare>,
-    /// Steps when all conditions hold.
+    /// The operations to run if all conditions hold.
     pub success: Vec<Op>,
-    /// Steps when one does not.
+    /// The operations to run if any condition fails.
     pub failure: Vec<Op>,
 }
 
 impl Txn {
-    /// Whether no branch writes.
+    /// Whether both branches are read-only.
     pub fn is_read_only(&self) -> bool {
         self.success.iter().chain(&self.failure).all(|op| match op {
             Op::Range(_) => true,
@@ -257,62 +260,62 @@ impl Txn {
     }
 }
 
-/// What one step returned.
+/// The result of one operation.
 #[derive(Clone, Debug)]
 pub enum OpResult {
-    /// Of a read.
+    /// The result of a read.
     Range(RangeResult),
-    /// Of a write.
+    /// The result of a put.
     Put {
-        /// The value before, when asked for.
+        /// The previous key-value pair, if requested.
         prev_kv: Option<KeyValue>,
     },
-    /// Of a delete.
+    /// The result of a delete.
     Delete {
         /// How many keys were deleted.
         deleted: i64,
-        /// The values before, when asked for.
+        /// The deleted key-value pairs, if requested.
         prev_kvs: Vec<KeyValue>,
     },
-    /// Of a nested transaction.
+    /// The result of a nested transaction.
     Txn(TxnResult),
 }
 
-/// Answer to a [`Txn`].
+/// The response to a [`Txn`].
 #[derive(Clone, Debug)]
 pub struct TxnResult {
     /// The store's revision after the transaction.
     pub revision: Revision,
-    /// Which branch ran.
+    /// Whether the `success` branch ran.
     pub succeeded: bool,
-    /// One result for each step of that branch.
+    /// One result per operation of the branch that ran.
     pub results: Vec<OpResult>,
 }
 
-/// What happened to a key.
+/// The type of a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChangeKind {
-    /// It was written.
+    /// The key was created or updated.
     Put,
-    /// It was deleted.
+    /// The key was deleted.
     Delete,
 }
 
-/// One change of one key.
+/// A change to a single key.
 #[derive(Clone, Debug)]
 pub struct Change {
-    /// What happened.
+    /// The type of the change.
     pub kind: ChangeKind,
     /// The key after the change; for a deletion only `key` and `mod_revision` are set.
     pub kv: KeyValue,
-    /// The key before the change, when asked for and not compacted.
+    /// The previous key-value pair, if requested and not compacted.
     pub prev_kv: Option<KeyValue>,
 }
 
-/// What a watch delivers. All changes of one revision arrive in one message.
+/// A message on a watch stream. All changes of one revision arrive in one message.
 #[derive(Clone, Debug)]
 pub enum WatchMessage {
-    /// The watch stands: changes after this revision will be delivered.
+    /// The watch is established, and changes after this revision will be delivered.
     Created {
         /// The store's revision when the watch was registered.
         revision: Revision,
@@ -324,7 +327,7 @@ pub enum WatchMessage {
         /// The changes.
         changes: Vec<Change>,
     },
-    /// Nothing happened up to this revision.
+    /// A progress notification: there are no further matching changes up to this revision.
     Progress {
         /// Everything up to this revision has been delivered.
         revision: Revision,
@@ -334,63 +337,65 @@ pub enum WatchMessage {
 /// A request to watch.
 #[derive(Clone, Debug)]
 pub struct Watch {
-    /// Which keys.
+    /// The keys to watch.
     pub keys: KeyRange,
     /// First revision to deliver; `Revision(0)` for the next change.
     pub start: Revision,
     /// Deliver the value before each change.
     pub prev_kv: bool,
-    /// Deliver [`WatchMessage::Progress`] now and then when nothing happens.
+    /// Periodically deliver [`WatchMessage::Progress`] while the watch is idle.
     pub progress: bool,
 }
 
-/// The stream of a watch. It ends after an error: [`Error::Compacted`] when history is gone, [`Error::Slow`]
-/// when the consumer fell behind the bound, [`Error::Unavailable`] when the connection was lost. Dropping it
-/// cancels the watch.
+/// A watch stream. It ends after an error: [`Error::Compacted`] if the required history is gone,
+/// [`Error::Slow`] if the consumer fell too far behind, or [`Error::Unavailable`] if the connection was lost.
+/// Dropping it cancels the watch.
 pub type WatchStream = Pin<Box<dyn Stream<Item = Result<WatchMessage, Error>> + Send>>;
 
-/// A lease as the store knows it.
+/// The state of a lease.
 #[derive(Clone, Debug)]
 pub struct Lease {
-    /// Its id.
+    /// The lease ID.
     pub id: LeaseId,
-    /// Time to live it was granted, in seconds.
+    /// The granted TTL in seconds.
     pub granted_ttl_s: i64,
     /// Time left, in seconds; -1 when expired or unknown.
     pub ttl_s: i64,
-    /// Keys attached, when asked for.
+    /// The attached keys, if requested.
     pub keys: Vec<Bytes>,
 }
 
 /// A revisioned key-value store with transactions, watches and leases.
 ///
-/// Every method may be cancelled at any await: a write that was under way has then either happened or not.
+/// All methods are cancel-safe. A canceled write is either applied completely or not at all.
 #[async_trait]
 pub trait Kv: Send + Sync + 'static {
     /// Reads a range. Linearizable unless `serializable` (invariant S4).
     async fn range(&self, range: Range) -> Result<RangeResult, Error>;
 
-    /// Reads the first keys of a range, for a caller that goes on page by page. [`Kv::range`] counts all keys beyond its limit, which
-    /// makes such a scan quadratic. Here `count` means nothing, and `more` may be set with fewer keys than the limit, but not with none.
+    /// Reads one page of a range. Unlike [`Kv::range`], it need not count the keys beyond the limit, which
+    /// would make pagination quadratic. `count` is unspecified, and `more` may be set on a short page, but
+    /// never on an empty one.
     async fn page(&self, range: Range) -> Result<RangeResult, Error> {
         self.range(range).await
     }
 
-    /// Runs a transaction. An `Ok` answer is durable on a quorum (invariant S2).
+    /// Runs a transaction. On success, it is durable on a quorum (invariant S2).
     async fn txn(&self, txn: Txn) -> Result<TxnResult, Error>;
 
-    /// The same, and records who makes it with its changes, for [`Past::changes`](past::Past::changes). A store that
-    /// cannot record that runs the transaction all the same.
+    /// Runs a transaction and records its author for [`Past::changes`](past::Past::changes). Stores without
+    /// history ignore the author.
     async fn txn_by(&self, txn: Txn, _author: past::Author) -> Result<TxnResult, Error> {
         self.txn(txn).await
     }
 
-    /// What the store keeps of its past; `None` if that is only the revisions since its last compaction.
+    /// Returns the store's history API, or `None` if it retains nothing from before the last compaction.
     fn past(&self) -> Option<&dyn past::Past> {
         None
     }
 
-    /// Whether puts are known to be refused with [`Error::NoSpace`] now. A remote store always reports `false`.
+    /// Whether the store is known to be rejecting puts with [`Error::NoSpace`]. A remote store always returns
+    /// `false`.
     fn is_full(&self) -> bool {
         false
     }
@@ -398,21 +403,22 @@ pub trait Kv: Send + Sync + 'static {
     /// Watches a range (invariant S3).
     async fn watch(&self, watch: Watch) -> Result<WatchStream, Error>;
 
-    /// A revision that is not older than any write acknowledged before the call (one shared quorum round).
+    /// Returns a revision that includes every write acknowledged before the call. Costs one round trip to a
+    /// quorum, which concurrent calls share.
     async fn read_revision(&self) -> Result<Revision, Error>;
 
-    /// Grants a lease; `id` 0 lets the store choose.
+    /// Grants a lease. If `id` is 0, the store assigns an ID.
     async fn lease_grant(&self, id: LeaseId, ttl_s: i64) -> Result<Lease, Error>;
 
     /// Revokes a lease and deletes its keys.
     async fn lease_revoke(&self, id: LeaseId) -> Result<Revision, Error>;
 
-    /// Renews a lease; the answer's `ttl_s` is the new time to live.
+    /// Renews a lease. The returned `ttl_s` is the new TTL.
     async fn lease_keep_alive(&self, id: LeaseId) -> Result<Lease, Error>;
 
-    /// What is left of a lease.
+    /// Returns a lease's remaining TTL, and its attached keys if `keys` is true.
     async fn lease_time_to_live(&self, id: LeaseId, keys: bool) -> Result<Lease, Error>;
 
-    /// Forgets history before `revision`.
+    /// Discards history before `revision`.
     async fn compact(&self, revision: Revision) -> Result<(), Error>;
 }

@@ -1,6 +1,6 @@
-//! The suite that every implementation of [`Kv`] passes, and helpers for tests that use one.
+//! The conformance suite for [`Kv`] implementations, and test helpers.
 //!
-//! Panics are the verdicts here, so this module unwraps. It is compiled only with the feature `testing`.
+//! Failures are reported by panicking. This module is compiled only with the `testing` feature.
 
 #![allow(clippy::unwrap_used, reason = "a failed expectation of a test is a panic")]
 
@@ -14,15 +14,16 @@ use crate::{
     RangeResult, Revision, Target, Txn, TxnResult, Watch, WatchMessage, WatchStream,
 };
 
-/// How long a test waits for something that must happen. Generous: it bounds a hang, it measures nothing.
+/// The timeout for expected events. It is generous because it only guards against hangs.
 pub const DEADLINE: Duration = Duration::from_secs(30);
 
-/// The first seed of a long run, if this is one: `cargo xtask soak` names another in each of its rounds.
+/// The first seed, if this is a soak run. `cargo xtask soak` sets a different one in each round.
 pub fn soak() -> Option<u64> {
     std::env::var("KONTIKI_SOAK").ok().map(|seed| seed.parse().unwrap())
 }
 
-/// Seeds of a test that tries some: always the same, and in a long run others, twenty times as many.
+/// Returns the seeds for a randomized test: a fixed set normally, or twenty times as many different ones in a
+/// soak run.
 pub fn seeds(count: u64) -> Span<u64> {
     soak().map_or(0..count, |first| first..first + 20 * count)
 }
@@ -77,7 +78,7 @@ pub fn watch_prefix(prefix: &str, start: i64) -> Watch {
     }
 }
 
-/// The next message that is not progress.
+/// Returns the next message, skipping progress notifications.
 pub async fn next(stream: &mut WatchStream) -> Result<WatchMessage, Error> {
     tokio::time::timeout(DEADLINE, async {
         loop {
@@ -385,7 +386,7 @@ async fn leases_hold_and_release_keys(kv: &impl Kv) {
 async fn an_expired_lease_deletes_its_keys(kv: &impl Kv) {
     kv.lease_grant(LeaseId(5), 1).await.unwrap();
     run(kv, vec![put_leased("a", 5), put_leased("b", 5)]).await;
-    // From a revision: it may have ended already.
+    // Watch from an explicit revision, because the lease may have expired already.
     let mut stream = kv.watch(watch_prefix("", 3)).await.unwrap();
     assert_eq!(next_changes(&mut stream).await, ["3:-a", "3:-b"]);
     assert_eq!(kv.lease_time_to_live(LeaseId(5), false).await.unwrap().ttl_s, -1);

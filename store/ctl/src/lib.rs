@@ -1,12 +1,11 @@
-//! The command lines of a store: etcd's flags, which start a member, and the commands of etcdctl and etcdutl, which
-//! ask one.
+//! The store's command-line interface: etcd's server flags, and the etcdctl and etcdutl commands.
 //!
-//! This crate is for programs that people run, `kontiki` and `kontiki-store`. A service that embeds a member needs
-//! only [`store`], and one that talks to members only [`store_client`]; neither of them knows this crate.
+//! This crate is for the `kontiki` and `kontiki-store` binaries. Embedding a member requires only [`store`],
+//! and a client requires only [`store_client`]. Neither depends on this crate.
 //!
-//! Scripts, unit files and habits that were made for etcd go on working. Flags, environment variables, configuration
-//! files, printed answers and exit codes are those of etcd 3.6. There is one difference: commands on keys stand
-//! behind the word `kv`, so `etcdctl get a` is `kontiki kv get a`.
+//! Scripts and unit files written for etcd keep working: flags, environment variables, configuration files,
+//! output and exit codes match etcd 3.6. The one difference is that key commands are under `kv`, so
+//! `etcdctl get a` becomes `kontiki kv get a`.
 //!
 //! ```text
 //!   kontiki kv get a --prefix -w json
@@ -14,15 +13,15 @@
 //!     parse         accepts flags as Go programs do, and returns a Command
 //!     commands      turn it into a request of the etcd v3 API
 //!     connection    picks an endpoint, sets up TLS, logs in and sends the request
-//!     output        prints the answer as text, JSON, fields, protobuf or a table
+//!     output        prints the response as text, JSON, fields, protobuf or a table
 //!
 //!   kontiki-store --name a --data-dir /var/lib/a
 //!
 //!     parse         returns serve::Flags
-//!     serve         turns them, or a configuration file, into store::Options and runs the member until it is told to stop
+//!     serve         turns them, or a configuration file, into store::Options and runs the member until shutdown
 //! ```
 //!
-//! A few commands need no member: `snapshot status`, `restore`, `list` and `verify` work on files.
+//! `snapshot status`, `restore`, `list` and `verify` operate on files and need no running member.
 
 mod commands;
 mod connection;

@@ -1,14 +1,13 @@
-//! Every bound of this crate, with its unit and why it has that value (invariant S8).
+//! All limits of this crate, with their units and rationale (invariant S8).
 
 use std::time::Duration;
 
-/// Time between two attempts to continue with another member what one member no longer serves: a watch, a mirror, the
-/// renewal of a lease.
+/// The delay before retrying a watch, mirror or lease renewal on another member.
 pub const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Free bytes of a disk below which a full disk is taken for the reason why a member cannot start: it writes a few
-/// files before it serves.
+/// A startup failure is attributed to a full disk if fewer bytes than this are free. The threshold allows for
+/// the few files that a member writes before it starts serving.
 pub const START_BYTES_MIN: u64 = 16 << 20;
 
-/// How long after its start a member no longer runs code that only the start needs.
+/// The time after which a member is assumed to have finished running its startup code.
 pub const STARTUP_DURATION: Duration = Duration::from_secs(1);

@@ -1,8 +1,8 @@
-//! The table printer of all command lines.
+//! The table printer shared by all CLI commands.
 
 use std::fmt::{self, Display};
 
-/// Columns that are as wide as their widest cell. It is displayed in the style of kubectl.
+/// A table with auto-sized columns, displayed in kubectl's style.
 #[derive(Debug)]
 pub struct Table {
     /// The first row holds the titles.
@@ -25,7 +25,7 @@ impl Table {
         self.rows.push(cells.iter().map(ToString::to_string).collect());
     }
 
-    /// The titles, and then one line for each row.
+    /// Renders a header line followed by one line per row.
     pub fn lines(&self) -> Vec<String> {
         let lines = self.render(|_, cell, width| format!("{cell:<width$}   "));
         lines.iter().map(|line| line.trim_end().to_owned()).collect()
@@ -42,7 +42,7 @@ impl Table {
         format!("{border}+\n{}|\n{border}+\n{body}{border}+\n", lines[0])
     }
 
-    /// `pad` gets the number of the row, the cell and the width of its column.
+    /// Renders each row. `pad` receives the row index, the cell and the column width.
     fn render(&self, pad: fn(usize, &str, usize) -> String) -> Vec<String> {
         let width =
             |column: usize| self.rows.iter().filter_map(|row| Some(row.get(column)?.chars().count())).max();

@@ -1,32 +1,32 @@
-//! Users, roles and permissions, as in etcd, and the tokens that a user gets by logging in.
+//! etcd-compatible users, roles, permissions and auth tokens.
 //!
 //! ```text
 //! request -> Credentials -> Caller --------------------> Command + Caller -> log -> apply: State::check, then run
-//!             (token, common name)   \                                               (the very command that runs)
-//!                                     +-> read: ticket, State::check, read, ticket still valid? else again
+//!             (token, common name)   \                                               (same command for both)
+//!                                     +-> read: ticket, State::check, read, ticket still valid? else retry
 //! ```
 //!
-//! Users, roles and tokens are part of the replicated state. They change by commands in the Raft log ([`Change`]), are
-//! stored in the database beside the keys, and are in every snapshot and backup. Each member also has all of them in
-//! memory, as a [`State`]. A change does not modify that value, but makes a new one.
+//! Users, roles and tokens are part of the replicated state. They are modified by commands in the Raft log
+//! ([`Change`]), stored in the database alongside the keys, and included in every snapshot and backup. Each
+//! member also holds them in memory as an immutable [`State`], which every change replaces.
 //!
-//! # Promises
+//! # Guarantees
 //!
-//! | tag | promise | kept by |
+//! | tag | guarantee | enforced by |
 //! |---|---|---|
-//! | C2 | what is authorized is what is executed: the check looks at the command that runs, at the moment it runs | [`authorization`], [`machine`](crate::machine) |
-//! | A1 | a read never shows a state that its check did not see: users and keys change together for readers too | [`Current`] |
-//! | A2 | no password and no token is stored or logged, only what they are recognized by | [`password`], [`token`] |
+//! | C2 | authorization checks the exact command that is executed, at the time of execution | [`authorization`], [`machine`](crate::machine) |
+//! | A1 | a read is authorized against the same state that it returns: readers see users and keys change atomically | [`Current`] |
+//! | A2 | passwords and tokens are never stored or logged, only their hashes | [`password`], [`token`] |
 //! | S5 | applying a change needs no clock, no randomness and no slow hash: those are in the command | [`Change`] |
 //!
-//! # What differs from etcd on purpose
+//! # Intentional differences from etcd
 //!
-//! Simple tokens are replicated like leases. In etcd each member keeps its own. So a token is valid on all members,
-//! also after a restart. A watch is cancelled when its user may no longer read the keys. An empty range (with an end
-//! before its start) is checked like its first key. A user who was deleted and added again is a new user: tokens of the
-//! old one are not valid any more.
+//! Simple tokens are replicated like leases, whereas each etcd member keeps its own. A token is therefore
+//! valid on all members and across restarts. A watch is canceled when its user loses read permission. An
+//! inverted range is authorized like its start key. A deleted and recreated user is a new user, and the old
+//! tokens are invalid.
 //!
-//! This module knows names, key ranges and commands. It must not know gRPC.
+//! This module deals with names, key ranges and commands. It must not depend on gRPC.
 
 pub mod authorization;
 pub mod caller;
@@ -46,5 +46,5 @@ pub use current::{Current, Ticket};
 pub use draft::Draft;
 pub use state::{Permission, PermissionKind, Role, State, User};
 
-/// The user who must exist before auth can be switched on, and the role that may do everything.
+/// The name of the user required to enable auth, and of the role with full access.
 pub const ROOT: &str = "root";

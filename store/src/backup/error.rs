@@ -1,33 +1,33 @@
-//! Why a backup could not be made, read or restored.
+//! Backup and restore errors.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::{engine, mvcc};
 
-/// Failure of a backup or of a restore.
+/// A backup or restore error.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// A file could not be written or read.
     #[error("cannot {action} {}", path.display())]
     File {
-        /// What was being done.
+        /// The operation that failed.
         action: &'static str,
-        /// To what.
+        /// The path of the file.
         path: PathBuf,
         /// The cause.
         #[source]
         source: io::Error,
     },
-    /// The file is not what was written once.
+    /// The file is corrupt.
     #[error("the file is damaged at byte {offset}: {detail}")]
     Damaged {
-        /// Where.
+        /// The byte offset of the corruption.
         offset: u64,
-        /// What is wrong.
+        /// A description of the corruption.
         detail: String,
     },
-    /// What was asked for cannot be done.
+    /// The operation was rejected.
     #[error("{0}")]
     Refused(String),
     /// The state could not be read or written.
@@ -36,7 +36,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// An error with its file, for `map_err`.
+    /// Returns a `map_err` closure that adds the operation and path to an I/O error.
     pub(crate) fn file(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
         let path = path.to_owned();
         move |source| Self::File { action, path, source }

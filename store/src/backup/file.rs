@@ -1,4 +1,4 @@
-//! Writes images into files, and checks them. A file gets its name only once it is complete and on disk.
+//! Writes and verifies snapshot files. A file is renamed into place only after it is complete and fsynced.
 
 use std::fs::File;
 use std::io::{BufReader, Read, Write};
@@ -20,44 +20,44 @@ pub struct Draft {
 }
 
 impl Draft {
-    /// Starts a file. What stands under the name is replaced at the end.
+    /// Creates a temporary file that replaces `path` when finished.
     pub fn create(path: &Path) -> Result<Self, Error> {
         let writer = durable_file::Options::new().create(path).map_err(Error::file("create", path))?;
         Ok(Self { writer, path: path.to_owned() })
     }
 
-    /// Adds bytes.
+    /// Appends bytes to the file.
     pub fn write(&mut self, bytes: &[u8]) -> Result<(), Error> {
         self.writer.write_all(bytes).map_err(Error::file("write", &self.path))
     }
 
-    /// Where the contents can be verified before [`finish`](Self::finish).
+    /// Returns the temporary file's path, so that it can be verified before [`finish`](Self::finish).
     pub fn temporary_path(&self) -> &Path {
         self.writer.temporary_path()
     }
 
-    /// Makes the file durable and gives it its name.
+    /// Fsyncs the file and renames it into place.
     pub fn finish(self) -> Result<(), Error> {
         self.writer.commit().map_err(Error::file("write", &self.path))
     }
 }
 
-/// The directory a path is in.
+/// Returns the parent directory of a path.
 pub(super) fn parent(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-/// Makes the names in a directory durable.
+/// Fsyncs a directory.
 pub(super) fn sync_directory(path: &Path) -> Result<(), Error> {
     durable_file::sync_directory(path).map_err(Error::file("sync", path))
 }
 
-/// Gives a durable file another name in the same directory, and returns when that is durable, too.
+/// Durably renames an already fsynced file within its directory.
 pub fn rename(from: &Path, to: &Path) -> Result<(), Error> {
     durable_file::rename(from, to).map_err(Error::file("name", to))
 }
 
-/// Writes the image of what a reader sees into a file.
+/// Saves an image of `reader` to a file.
 pub fn save(reader: &dyn Reader, origin: Origin, path: &Path) -> Result<Header, Error> {
     let mut draft = Draft::create(path)?;
     let mut failed = None;
@@ -75,7 +75,7 @@ pub fn save(reader: &dyn Reader, origin: Origin, path: &Path) -> Result<Header, 
     }
 }
 
-/// Whether a file begins as an image does.
+/// Whether a file starts with the image magic number.
 pub fn is_image(path: &Path) -> Result<bool, Error> {
     let mut first = Vec::new();
     let file = File::open(path).map_err(Error::file("open", path))?;
@@ -83,14 +83,14 @@ pub fn is_image(path: &Path) -> Result<bool, Error> {
     Ok(first == image::MAGIC)
 }
 
-/// Opens an image and reads its header.
+/// Opens a snapshot file and reads its header.
 pub fn open(path: &Path) -> Result<Decoder<BufReader<File>>, Error> {
     let file = File::open(path).map_err(Error::file("open", path))?;
     image::Decoder::new(BufReader::with_capacity(IMAGE_CHUNK_BYTES, file))
 }
 
-/// Reads an image from end to end and compares everything that can be compared: each chunk, the whole, the order and
-/// number of entries, and the hash of the content. Calls `see` with every entry.
+/// Reads a whole snapshot file and verifies the chunk checksums, the SHA-256, the order and number of
+/// entries, and the content hash. Calls `see` for every entry.
 pub fn verify(path: &Path, mut see: impl FnMut(&[u8], &[u8]) -> Result<(), Error>) -> Result<Header, Error> {
     let mut decoder = open(path)?;
     let header = decoder.header();
@@ -121,16 +121,16 @@ pub fn verify(path: &Path, mut see: impl FnMut(&[u8], &[u8]) -> Result<(), Error
     Ok(header)
 }
 
-/// What a whole image holds.
+/// A summary of a verified image.
 #[derive(Clone, Copy, Debug)]
 pub struct Status {
-    /// Its header.
+    /// The image header.
     pub header: Header,
-    /// The oldest revision that can be restored from it.
+    /// The oldest revision that can be restored from the image.
     pub oldest: i64,
 }
 
-/// [Verifies](verify) an image and says what it holds.
+/// [Verifies](verify) an image and returns its status.
 pub fn status(path: &Path) -> Result<Status, Error> {
     let mut oldest = 1;
     let header = verify(path, |key, value| {
@@ -140,8 +140,8 @@ pub fn status(path: &Path) -> Result<Status, Error> {
     Ok(Status { header, oldest })
 }
 
-/// [Verifies](verify) an image and hashes its content as it was at a revision, as a member does for `Maintenance.HashKV`. The image must
-/// have that revision.
+/// [Verifies](verify) a snapshot file and hashes its contents at `revision`, like `Maintenance.HashKV`. The
+/// snapshot must contain that revision.
 pub fn hash(path: &Path, revision: i64) -> Result<u32, Error> {
     let mut content = Content::new(open(path)?.header().compacted, revision);
     verify(path, |key, value| {

@@ -1,4 +1,4 @@
-//! Snapshots and backups of the state, and restoring them into a new cluster.
+//! Creates snapshots and backups, and restores them into a new cluster.
 //!
 //! ```text
 //!   of a running member (Maintenance.Snapshot) ──► export ────┐
@@ -9,17 +9,17 @@
 //!   of a running member, for etcd's tools ───────► etcd::write
 //! ```
 //!
-//! An image is a file with all entries of the database at one moment. These are plain keys and values and not the files
-//! of RocksDB, so any later version can read them, check them without opening a database, and restore the state at any
-//! revision that the image has. A snapshot of etcd is converted to an image first, and then restored like any other.
+//! An image is a file with all database entries at one point in time. It holds plain keys and values rather
+//! than RocksDB files, so any later version can read it, verify it without opening a database, and restore
+//! any revision that it contains. An etcd snapshot is converted to an image before it is restored.
 //!
-//! As with etcd, a restored cluster is a new cluster. Its ids follow from the image, so members that were restored from
-//! different images do not take each other for members of one cluster. Its revisions begin beyond any that the old
-//! cluster has shown, and all before are compacted. So a watch or cache of the old cluster is told that its revision is
-//! compacted, and does not continue with events of another history.
+//! As in etcd, a restored cluster is a new cluster. Its IDs are derived from the image, so members restored
+//! from different images cannot form a cluster. Its revisions start above any that the old cluster served,
+//! and all earlier ones are compacted. A watch or cache from the old cluster therefore gets a compaction
+//! error instead of events from a different history.
 //!
-//! This module knows the tables of the database and files. All it knows of Raft is the position at which a new cluster
-//! begins.
+//! This module deals with database tables and files. Its only dependency on Raft is the initial position of a
+//! new cluster.
 
 pub mod bolt;
 pub mod directory;
@@ -34,5 +34,5 @@ pub mod stopped;
 pub use error::Error;
 pub use image::Header;
 
-/// Metadata with which a client asks for an [image], and not for a snapshot in the format of etcd.
+/// The gRPC metadata key with which a client requests an [image] instead of an etcd snapshot.
 pub const WANTS_IMAGE: &str = "kontiki-image";

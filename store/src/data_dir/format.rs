@@ -1,4 +1,4 @@
-//! Refuses a data directory in another format, before anything in it is written.
+//! Rejects a data directory with an unsupported format before modifying it.
 
 use std::path::{Path, PathBuf};
 
@@ -18,14 +18,14 @@ use crate::mvcc::meta::FORMAT;
 pub struct UnsupportedFormat {
     /// The data directory.
     pub path: PathBuf,
-    /// The format of the directory; 0 if it records none.
+    /// The directory's format version, or 0 if none is recorded.
     pub found: u8,
     /// The format that this version reads and writes.
     pub supported: u8,
 }
 
-/// Checks the format of a member's data directory without writing to it. An unused directory passes, and so does an
-/// unreadable one, which [`Server::start`](crate::Server::start) reports with the cause.
+/// Checks a data directory's format without modifying it. Succeeds for an unused or unreadable directory;
+/// [`Server::start`](crate::Server::start) reports read errors with their cause.
 pub fn check_format(directory: &Path) -> Result<(), UnsupportedFormat> {
     /// The only field of `member.json` that all formats share.
     #[derive(Deserialize)]

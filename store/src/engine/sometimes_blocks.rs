@@ -1,5 +1,4 @@
-//! An engine for tests that often reports that a call would have to wait for the disk. It does so for every third call
-//! that may not wait, so that the same calls have the same results.
+//! A test engine that deterministically fails every third non-blocking call with a would-block error.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -9,7 +8,7 @@ use bytes::Bytes;
 
 use super::{Batch, Blocking, Cursor, Engine, Error, Reader};
 
-/// Wraps an [`Engine`]: every third call with [`Blocking::Never`] fails, all others are passed on.
+/// An [`Engine`] wrapper that fails every third [`Blocking::Never`] call and forwards all other calls.
 pub struct SometimesBlocks<E> {
     inner: E,
     calls: CallCount,

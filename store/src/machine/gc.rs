@@ -1,8 +1,8 @@
-//! When this member removes versions that compaction has made unreadable, and how far it is.
+//! Schedules and tracks the garbage collection of compacted versions.
 //!
-//! What is removed, and how, is in [`mvcc::gc`]. A task of the [member](crate::member) calls [`GarbageCollector::step`]
-//! again and again, and decides up to which revision: clients may still read compacted revisions as
-//! [history](crate::history).
+//! The removal itself is in [`mvcc::gc`]. A task of the [member](crate::member) calls
+//! [`GarbageCollector::step`] repeatedly and chooses the target revision, because clients may still read
+//! compacted revisions as [history](crate::history).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -18,43 +18,43 @@ use crate::metrics::Metrics;
 use crate::mvcc::retention::{Collector, Plan};
 use crate::mvcc::{self, ages::Ages, meta};
 
-/// What came of a step.
+/// The result of a garbage collection step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GcStep {
-    /// There is more to remove.
+    /// More versions remain to be removed.
     More,
-    /// Nothing could be removed, because the disk has no space to write down what is deleted. Space must come from
-    /// elsewhere, or from compactions of the engine that are under way.
+    /// There is not enough disk space to flush the deletions. Space must be freed externally or by running
+    /// engine compactions.
     NoSpace,
     /// Nothing is left to remove.
     Done,
 }
 
-/// Removes versions that nobody can read.
+/// Removes versions that are no longer readable.
 pub struct GarbageCollector {
     storage: Arc<Storage>,
     metrics: Arc<Metrics>,
     unflushed: Mutex<Unflushed>,
-    /// `None` until the first step on this state.
+    /// `None` until the first garbage collection step on the current state.
     collector: Mutex<Option<Collector>>,
-    /// `None` until they are first needed for this state.
+    /// The revision ages, loaded on first use.
     ages: Mutex<Option<Ages>>,
-    /// Time by which the ages advanced since they were written.
+    /// How far the ages have advanced since they were last saved.
     unsaved: Mutex<Duration>,
-    /// There may be more to remove.
+    /// Notified when there may be more to remove.
     work: Notify,
-    /// Up to which revision somebody waits for the removal.
+    /// The highest revision for which physical removal was requested.
     requested: AtomicI64,
-    /// Up to which compacted revision versions were removed since the member started.
+    /// The revision up to which versions have been removed since the member started.
     collected: watch::Sender<i64>,
 }
 
-/// What was deleted since the last flush.
+/// Statistics on deletions since the last flush.
 #[derive(Debug, Default)]
 struct Unflushed {
     /// Bytes of the deleted versions.
     deleted_bytes: u64,
-    /// Bytes that it took to write down the deletions.
+    /// Bytes written for the tombstones.
     written_bytes: u64,
 }
 
@@ -73,24 +73,24 @@ impl GarbageCollector {
         }
     }
 
-    /// Removes one batch of the versions that only revisions before `until` need, as far as the store is compacted.
-    /// Blocks.
+    /// Removes one batch of versions that are not needed to read at or after the target revision, which is
+    /// the lower of `until` and the compacted revision. Blocks.
     pub fn step(&self, until: i64) -> Result<GcStep, mvcc::Error> {
         self.step_by(&Plan::uniform(until))
     }
 
-    /// The same with rules of retention.
+    /// Like [`step`](Self::step), with retention rules.
     pub fn step_by(&self, plan: &Plan) -> Result<GcStep, mvcc::Error> {
         let _no_replacement = self.storage.lock_removal();
         let mut unflushed = self.unflushed.lock();
-        // Deletions take space, too, until tables are compacted. On a full disk there may be more to delete than there
-        // is space to write that down.
+        // Tombstones take space until the tables are compacted, and a full disk may not have room for all of
+        // them.
         if unflushed.written_bytes >= GC_BYTES_PER_FLUSH && !self.flush(&mut unflushed)? {
             return Ok(GcStep::NoSpace);
         }
         let begin = Instant::now();
         let (storage, mut kept) = (self.storage.as_ref(), self.collector.lock());
-        // Taken, so that after an error nothing goes on from what was not written.
+        // Take the collector, so that an error discards its unwritten progress.
         let mut collector = match kept.take() {
             Some(collector) => collector,
             None => Collector::open(storage.reader().as_ref())?,
@@ -103,8 +103,8 @@ impl GarbageCollector {
         if step.more {
             return Ok(GcStep::More);
         }
-        // The engine frees the space of what is deleted only once the deletions are in a table. Where nobody writes, as
-        // on a full disk, they would stay in memory.
+        // The engine reclaims space only after the tombstones are flushed. Without other writes, as on a full
+        // disk, they would stay in memory.
         if unflushed.deleted_bytes >= GC_BYTES_PER_FLUSH && !self.flush(&mut unflushed)? {
             return Ok(GcStep::NoSpace);
         }
@@ -146,34 +146,34 @@ impl GarbageCollector {
         Ok(flushed)
     }
 
-    /// The state was replaced: what was deleted from the old one does not matter any more.
+    /// Discards all progress after the state has been replaced.
     pub(super) fn reset(&self) {
         *self.unflushed.lock() = Unflushed::default();
         *self.collector.lock() = None;
         *self.ages.lock() = None;
     }
 
-    /// There may be more to remove, or what was kept may be removed now.
+    /// Signals that more versions may have become removable.
     pub fn notify(&self) {
         self.work.notify_one();
     }
 
-    /// Returns once there may be more to remove than at the last call. Cancel-safe.
+    /// Waits until more versions may have become removable since the last call. Cancel-safe.
     pub async fn work(&self) {
         self.work.notified().await;
     }
 
-    /// Requests that versions up to a compacted revision are removed, although the history window has them; returns
-    /// once they are.
+    /// Requests the removal of versions up to a compacted revision, even within the history window, and waits
+    /// until they are removed.
     pub async fn collect(&self, revision: i64) {
         let mut collected = self.collected.subscribe();
         self.requested.fetch_max(revision, Ordering::AcqRel);
         self.notify();
-        // It cannot fail, because the sender is in `self`.
+        // Cannot fail, because `self` owns the sender.
         let _reached = collected.wait_for(|collected| *collected >= revision).await;
     }
 
-    /// Up to which revision somebody [requested](Self::collect) the removal.
+    /// Returns the highest revision for which removal was [requested](Self::collect).
     pub fn requested(&self) -> i64 {
         self.requested.load(Ordering::Acquire)
     }

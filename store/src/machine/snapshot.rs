@@ -1,4 +1,4 @@
-//! Images of the whole state, which one member makes and another one takes over when it is too far behind for the log.
+//! Raft snapshots of the whole state, for members that are too far behind to catch up from the log.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::mvcc::{alarms, meta};
 use crate::{auth, lease};
 
 impl Machine {
-    /// Writes an image of the state into a directory; returns the Raft position that it has. See
+    /// Writes a checkpoint to a directory and returns its Raft position. See
     /// [`StateMachine::checkpoint`](raft::StateMachine::checkpoint).
     pub(super) fn write_image(&self, into: &Path) -> Result<Option<Bytes>, StateMachineError> {
         match self.storage.engine().checkpoint(into, &meta::position_key()) {
@@ -22,10 +22,11 @@ impl Machine {
         }
     }
 
-    /// Replaces the state by an image. See [`StateMachine::restore`](raft::StateMachine::restore).
+    /// Replaces the state with the contents of a snapshot file. See
+    /// [`StateMachine::restore`](raft::StateMachine::restore).
     ///
-    /// Readers, watches and deadlines change over in the order below, so that nobody sees keys of the new state with
-    /// users, or compacted revisions, of the old one.
+    /// The order of the steps ensures that no reader combines keys from the new state with users or the
+    /// compacted revision from the old one.
     pub(super) fn replace_by_image(&self, image: &Path) -> Result<(), ApplyError> {
         let replacement = self.storage.begin_replacement();
         self.auth.begin();
@@ -43,8 +44,8 @@ impl Machine {
         );
         self.set_level(level);
         self.set_alarms(alarms);
-        // Before readers see the new revisions: a watch without a start revision must not seem to ask for one that is
-        // compacted.
+        // Must precede publishing the new revisions, or a watch without a start revision could appear to
+        // start at a compacted one.
         self.hub.skip_to(revisions.current);
         if auth.enabled {
             self.auth.close();

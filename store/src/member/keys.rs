@@ -24,7 +24,8 @@ impl Handle {
         self.range(Range::new(KeyRange::prefix(to_bytes(prefix)))).await
     }
 
-    /// Writes a key and returns the new revision. A write that is cancelled or times out may still take effect.
+    /// Writes a key and returns the new revision. A write that is canceled or times out may still take
+    /// effect.
     pub async fn put(&self, key: impl AsRef<[u8]>, value: impl Into<Bytes>) -> Result<Revision, Error> {
         let txn = Txn { success: vec![Op::put(to_bytes(key), value)], ..Txn::default() };
         Ok(self.txn(txn).await?.revision)
@@ -36,8 +37,9 @@ impl Handle {
         Ok(has_deleted(&self.txn(txn).await?.results))
     }
 
-    /// Watches all keys with a prefix for changes after a revision, such as that of [`get_prefix`](Self::get_prefix).
-    /// With `None`, the watch starts at the next change that this member applies. [`Kv::watch`] has more options.
+    /// Watches all keys with a prefix for changes after a revision, such as that of
+    /// [`get_prefix`](Self::get_prefix). With `None`, the watch starts at the next change that this member
+    /// applies. [`Kv::watch`] has more options.
     pub async fn watch_prefix(
         &self,
         prefix: impl AsRef<[u8]>,

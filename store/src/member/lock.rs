@@ -1,4 +1,4 @@
-//! A held lock or a won election, and how to observe its holder.
+//! Guards for acquired locks and election leadership, and methods for observing the current holder.
 
 use bytes::Bytes;
 use futures::TryStreamExt as _;
@@ -10,10 +10,12 @@ use super::keys::{has_deleted, to_bytes};
 use super::wait_queue::{self, QueueKey};
 use super::{Handle, LockError, Session};
 
-/// A lock from [`Session::lock`], or the leadership from [`Session::campaign`]. Dropping it releases it in the background.
+/// A lock from [`Session::lock`], or leadership from [`Session::campaign`]. Released in the background on
+/// drop.
 ///
 /// A lock can be lost at any time, for example while the process is paused. Write through [`put`](Self::put),
-/// [`delete`](Self::delete) and [`txn`](Self::txn), and pass the [fencing token](Self::fencing_token) to other systems.
+/// [`delete`](Self::delete) and [`txn`](Self::txn), and pass the [fencing token](Self::fencing_token) to
+/// other systems.
 #[derive(Debug)]
 #[must_use = "dropping a lock releases it"]
 pub struct Lock {
@@ -24,7 +26,7 @@ pub struct Lock {
 }
 
 impl Lock {
-    /// A number that is higher than that of every previous holder.
+    /// Returns the fencing token, which is greater than the token of every previous holder.
     pub fn fencing_token(&self) -> Revision {
         self.key.created
     }
@@ -34,7 +36,8 @@ impl Lock {
         self.ended.cancelled().await;
     }
 
-    /// Like [`Handle::put`], but fails with [`LockError::Lost`] unless the lock is held when the write is applied.
+    /// Like [`Handle::put`], but fails with [`LockError::Lost`] unless the lock is held when the write is
+    /// applied.
     pub async fn put(&self, key: impl AsRef<[u8]>, value: impl Into<Bytes>) -> Result<Revision, LockError> {
         Ok(self.key.guarded(&self.session.member, Op::put(to_bytes(key), value)).await?.revision)
     }
@@ -45,7 +48,8 @@ impl Lock {
         Ok(has_deleted(&result.results))
     }
 
-    /// Runs a transaction with the same guard as [`put`](Self::put). If the lock is lost, neither branch runs.
+    /// Runs a transaction with the same guard as [`put`](Self::put). If the lock is lost, neither branch
+    /// runs.
     pub async fn txn(&self, txn: Txn) -> Result<TxnResult, LockError> {
         let mut outer = self.key.guarded(&self.session.member, Op::Txn(txn)).await?;
         let Some(OpResult::Txn(inner)) = outer.results.pop() else {
@@ -59,7 +63,8 @@ impl Lock {
         self.key.proclaim(&self.session.member, value.into()).await
     }
 
-    /// Releases the lock and waits for confirmation. After an error or cancellation, it is released in the background.
+    /// Releases the lock and waits for confirmation. On error or cancellation, the lock is released in the
+    /// background.
     pub async fn release(self) -> Result<(), Error> {
         self.key.delete(&self.session.member).await?;
         Ok(())
@@ -67,13 +72,14 @@ impl Lock {
 }
 
 impl Handle {
-    /// The current leader of an election. `value` is what it published, and `create_revision` is its fencing token.
+    /// Returns the current leader of an election. `value` is the leader's published value, and
+    /// `create_revision` is its fencing token.
     pub async fn election_leader(&self, name: impl AsRef<[u8]>) -> Result<Option<KeyValue>, Error> {
         Ok(wait_queue::first(self, &to_bytes(name)).await?.1)
     }
 
-    /// Streams the [leader](Self::election_leader) of an election, and every later leader or value. Short-lived values
-    /// may be skipped, and a vacancy is not reported. The stream ends after an error.
+    /// Streams the [leader](Self::election_leader) of an election, and every later leader or value.
+    /// Short-lived values may be skipped, and a vacancy is not reported. The stream ends after an error.
     pub fn observe_election(&self, name: impl AsRef<[u8]>) -> BoxStream<'static, Result<KeyValue, Error>> {
         Box::pin(wait_queue::observe(self.clone(), to_bytes(name)).map_ok(|(_, leader)| leader))
     }

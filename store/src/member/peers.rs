@@ -1,4 +1,4 @@
-//! How this member calls the other members.
+//! Connections to peers.
 
 use std::time::Duration;
 
@@ -9,22 +9,22 @@ use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Error, I
 use crate::limits::JOIN_TIMEOUT;
 use crate::options::Options;
 
-/// Makes connections to other members, with the certificate of this one.
+/// Creates peer connections that use this member's certificate.
 #[derive(Clone, Copy)]
 pub struct Peers<'a> {
     /// The options of this member.
     pub options: &'a Options,
-    /// Connects. A simulation has a network of its own.
+    /// Opens a connection. Simulations substitute their own network.
     pub dial: Dial,
 }
 
 impl Peers<'_> {
-    /// A connection to the member at a URL.
+    /// Creates a channel to the member at `url`.
     pub fn channel(self, url: &str) -> Result<Channel, Error> {
         Ok((self.dial)(self.endpoint(url)?))
     }
 
-    /// A client for the service that members offer each other, where a call may take this long.
+    /// Creates a client for the peer service with the given request timeout.
     pub fn members_client(self, url: &str, timeout: Duration) -> Result<MembersClient<Channel>, Error> {
         Ok(MembersClient::new((self.dial)(self.endpoint(url)?.timeout(timeout))))
     }

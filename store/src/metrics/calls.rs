@@ -1,5 +1,5 @@
-//! Counts the gRPC calls of clients, by method: how many, how large, how long, and with which code they ended. The
-//! metrics are those of the library that Go programs like etcd use (`grpc_server_handled_total` and others).
+//! Per-method metrics for client gRPC calls: count, size, duration and status code. They match those of the
+//! Go library that etcd uses, such as `grpc_server_handled_total`.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -11,23 +11,23 @@ use tonic::Code;
 
 use super::Counter;
 
-/// Codes of gRPC: 0 to 16.
+/// The number of gRPC status codes (0 to 16).
 pub const CODES: usize = 17;
 
-/// What is counted of a method.
+/// The metrics of one gRPC method.
 #[derive(Debug)]
 pub struct Method {
     /// Package and name of the service.
     pub service: String,
-    /// Its own name.
+    /// The method name.
     pub name: String,
-    /// Whether client and server stream, in the words of that library.
+    /// The streaming type, such as `unary` or `bidi_stream`.
     pub kind: &'static str,
-    /// Calls that began.
+    /// Calls started.
     pub started: Counter,
-    /// Calls that ended, by code.
+    /// Calls completed, by status code.
     pub handled: [Counter; CODES],
-    /// From the beginning of a call to its end.
+    /// Call duration.
     pub handling: Histogram,
     /// Messages from clients.
     pub received: Counter,
@@ -36,45 +36,45 @@ pub struct Method {
 }
 
 impl Method {
-    /// Whether there is one request and one answer.
+    /// Whether the method has a single request and a single response.
     pub fn is_unary(&self) -> bool {
         self.kind == "unary"
     }
 
-    /// Whether a client sends one message and no more.
+    /// Whether the client sends exactly one message.
     pub fn takes_one_message(&self) -> bool {
         matches!(self.kind, "unary" | "server_stream")
     }
 
-    /// Counts a call that has ended, and how long it took.
+    /// Records a completed call and its duration.
     pub fn ended(&self, code: Code, took: Duration) {
         self.handled[i32::from(code).unsigned_abs() as usize % CODES].one();
         self.handling.observe(took);
     }
 
-    /// Calls that have not ended.
+    /// Returns the number of calls in progress.
     pub fn open(&self) -> u64 {
         let ended = self.handled.iter().map(Counter::get).sum();
         self.started.get().saturating_sub(ended)
     }
 }
 
-/// All methods, by path.
+/// The metrics of all methods, keyed by request path.
 #[derive(Debug, Default)]
 pub struct Calls {
     methods: HashMap<String, Arc<Method>>,
-    /// Bytes of messages from clients.
+    /// Message bytes received from clients.
     pub received_bytes: Counter,
-    /// Bytes of messages to clients.
+    /// Message bytes sent to clients.
     pub sent_bytes: Counter,
-    /// Requests of `/health` that were answered with 200.
+    /// Successful `/health` requests.
     pub healthy: Counter,
-    /// Requests of `/health` that were answered with an error.
+    /// Failed `/health` requests.
     pub unhealthy: Counter,
 }
 
 impl Calls {
-    /// Counters for all methods that the protocol has.
+    /// Creates counters for all methods in the descriptor pool.
     pub fn new(pool: &DescriptorPool) -> Self {
         let methods = pool.services().flat_map(|service| service.methods().collect::<Vec<_>>());
         let methods = methods.map(|method| {
@@ -101,12 +101,12 @@ impl Calls {
         Self { methods: methods.collect(), ..Self::default() }
     }
 
-    /// The method of a path.
+    /// Looks up a method by request path.
     pub fn method(&self, path: &str) -> Option<&Arc<Method>> {
         self.methods.get(path)
     }
 
-    /// All methods in order.
+    /// Returns all methods, sorted by service and name.
     pub fn methods(&self) -> Vec<&Arc<Method>> {
         let mut methods: Vec<_> = self.methods.values().collect();
         methods.sort_by(|one, other| (&one.service, &one.name).cmp(&(&other.service, &other.name)));

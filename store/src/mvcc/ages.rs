@@ -1,8 +1,9 @@
-//! How old revisions are, measured in the running time of a member.
+//! Revision ages, measured in the member's running time.
 //!
-//! History expires by these ages and not by the [time of day](super::times), so no wrong clock can erase it. Ages are
-//! lower bounds: downtime does not count, and a crash loses the time since the last flush. Like floors, they are local to
-//! a member and are copied with its state. No command reads them (invariant S5).
+//! History expires by these ages rather than by [wall-clock time](super::times), so a wrong clock cannot
+//! erase it. Ages are lower bounds: downtime does not count, and a crash loses the time since the last flush.
+//! Like garbage collection progress, ages are local to a member and are copied with its state. No command
+//! reads them (invariant S5).
 //!
 //! The record lists the samples, oldest first: varint revision, varint age in seconds.
 
@@ -14,12 +15,12 @@ use super::{Error, layout, meta};
 use crate::engine::Reader;
 use crate::limits::AGE_PRECISION_DIVISOR;
 
-/// Samples of revisions with their ages, oldest first. Older samples are further apart, so years take a few hundred.
+/// Sampled revision ages, oldest first. Older samples are sparser, so a few hundred cover years.
 #[derive(Debug, Default)]
 pub struct Ages(Vec<(i64, Duration)>);
 
 impl Ages {
-    /// Reads the ages that a state has recorded.
+    /// Reads the persisted revision ages.
     pub fn read(reader: &dyn Reader) -> Result<Self, Error> {
         let record = reader.get(&meta::ages_key())?.unwrap_or_default();
         Self::decode(&record).ok_or_else(|| Error::corrupt("ages", format!("{} bytes", record.len())))
@@ -35,7 +36,7 @@ impl Ages {
         record.freeze()
     }
 
-    /// Makes all samples older, and adds one for the newest revision.
+    /// Adds `elapsed` to the age of every sample and appends a sample for the newest revision.
     pub fn advance(&mut self, elapsed: Duration, newest: i64) {
         let older = std::mem::take(&mut self.0).into_iter();
         for (revision, age) in older.map(|(revision, age)| (revision, age.saturating_add(elapsed))) {
@@ -51,7 +52,7 @@ impl Ages {
         }
     }
 
-    /// The newest revision that is known to be at least this old; 0 if there is none.
+    /// Returns the newest revision known to be at least `age_min` old, or 0 if there is none.
     pub fn revision_aged(&self, age_min: Duration) -> i64 {
         self.0.iter().rfind(|(_, age)| *age >= age_min).map_or(0, |(revision, _)| *revision)
     }

@@ -1,7 +1,8 @@
-//! Divides the byte budget of [retention](super::retention) among tenants, and each tenant's share among its groups.
+//! Divides the byte budget of [retention](super::retention) among tenants, and each tenant's share among its
+//! groups.
 //!
-//! Both divisions are max-min fair: a tenant that uses no more than an equal share loses nothing, however many keys and
-//! groups another tenant writes.
+//! Both divisions are max-min fair: a tenant that uses no more than an equal share loses nothing, however
+//! many keys and groups another tenant writes.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -11,8 +12,8 @@ use store_client::past::Retention;
 
 use crate::limits::RETENTION_PREFIX_BYTES_MAX;
 
-/// Bytes of retained changes by [group](group_of). Every entry stands for at least one change that counts against the
-/// budget, so the budget bounds this table too.
+/// Bytes of retained changes by [group](group_of). Every entry stands for at least one change that counts
+/// against the budget, so the budget bounds this table too.
 #[derive(Debug, Default)]
 pub(super) struct Usage(BTreeMap<Bytes, u64>);
 
@@ -39,7 +40,7 @@ impl Usage {
         from.map(|(group, _)| group).take_while(move |group| group.starts_with(prefix))
     }
 
-    /// The bytes that each group must free for the total to fit the budget.
+    /// Returns how many bytes each group must free for the total to fit the budget.
     pub(super) fn excess(&self, retention: &Retention) -> BTreeMap<Bytes, u64> {
         let mut excess = BTreeMap::new();
         if self.0.values().sum::<u64>() <= retention.bytes_max {
@@ -61,7 +62,7 @@ impl Usage {
     }
 }
 
-/// The prefix under which the changes of a key are counted. A group never spans two rules.
+/// Returns the prefix to which a key's changes are charged. A group never spans two retention rules.
 pub(super) fn group_of<'a>(retention: &Retention, key: &'a [u8]) -> &'a [u8] {
     let by_tenant = segment_end(key, retention.group_depth + 1).filter(|_| retention.has_tenants);
     let by_depth = by_tenant.or_else(|| segment_end(key, retention.group_depth)).unwrap_or(0);
@@ -80,7 +81,7 @@ fn segment_end(key: &[u8], depth: usize) -> Option<usize> {
     bytes.filter(|(_, byte)| **byte == b'/').nth(depth.checked_sub(1)?).map(|(at, _)| at + 1)
 }
 
-/// The highest cap on each size with which their sum fits the budget.
+/// Returns the highest per-item cap for which the sum of the capped sizes fits the budget.
 fn fair_share(mut sizes: Vec<u64>, mut budget: u64) -> u64 {
     sizes.sort_unstable();
     for (index, size) in sizes.iter().enumerate() {

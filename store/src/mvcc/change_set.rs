@@ -1,4 +1,4 @@
-//! All changes that one transaction made, which share one revision: what is handed to watches.
+//! The changes of one transaction, which share a revision and are delivered to watches together.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -13,12 +13,12 @@ pub struct ChangeSet {
     pub revision: Revision,
     /// The changes in the order in which they were made.
     pub changes: Vec<Change>,
-    /// Each change as it is sent to clients, encoded for the first watcher and shared with the others.
+    /// The wire encoding of each change, computed for the first watcher and reused for the others.
     encoded: OnceLock<Box<[OnceLock<Bytes>]>>,
     _counted: Option<CountedBytes>,
 }
 
-/// Bytes that are part of a total for as long as this lives.
+/// A guard that subtracts its bytes from a shared total on drop.
 #[derive(Debug)]
 struct CountedBytes {
     total: Arc<AtomicUsize>,
@@ -32,18 +32,18 @@ impl Drop for CountedBytes {
 }
 
 impl ChangeSet {
-    /// The changes of a revision.
+    /// Creates the change set for a revision.
     pub fn new(revision: Revision, changes: Vec<Change>) -> Self {
         Self { revision, changes, encoded: OnceLock::new(), _counted: None }
     }
 
-    /// Bytes of its keys and values.
+    /// Returns the total size of the keys and values in bytes.
     pub fn bytes(&self) -> usize {
         self.changes.iter().map(|change| change.kv.key.len() + change.kv.value.len()).sum()
     }
 
-    /// A copy in memory of its own, whose bytes are part of `total` for as long as it lives. Keys and values that came
-    /// from another member are slices of a whole message, which a slow watcher would keep in memory.
+    /// Returns a deep copy whose size counts toward `total` until it is dropped. Keys and values received
+    /// from a peer are slices of a larger message, which a slow watcher would otherwise keep in memory.
     pub fn copy_counted(&self, total: &Arc<AtomicUsize>) -> Self {
         let copy = |change: &Change| {
             let kv = &change.kv;
@@ -55,7 +55,7 @@ impl ChangeSet {
         Self { _counted: Some(counted), ..Self::new(self.revision, self.changes.iter().map(copy).collect()) }
     }
 
-    /// The change at a position as `encode` makes it, which runs once however many watchers ask.
+    /// Returns the encoded change at index `at`. `encode` runs only once, and all watchers share the result.
     pub fn encoded(&self, at: usize, encode: impl FnOnce(&Change) -> Bytes) -> &Bytes {
         let encoded = self.encoded.get_or_init(|| self.changes.iter().map(|_| OnceLock::new()).collect());
         encoded[at].get_or_init(|| encode(&self.changes[at]))

@@ -1,5 +1,4 @@
-//! Which keys differ between two revisions, and which were deleted: one pass over the versions of a range, without
-//! collecting them.
+//! Finds keys that differ between two revisions, or that were deleted, in one streaming pass over a range.
 
 use std::ops::ControlFlow;
 
@@ -10,22 +9,22 @@ use super::scan::{skip_group, skip_newer};
 use super::{Error, layout};
 use crate::engine::{Cursor, Reader};
 
-/// One key that differs. It exists at one of the revisions at least.
+/// A key that differs between two revisions. It exists in at least one of them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Difference {
-    /// As it was at the first revision.
+    /// The key-value pair at the first revision.
     pub before: Option<KeyValue>,
-    /// As it was at the second revision.
+    /// The key-value pair at the second revision.
     pub after: Option<KeyValue>,
 }
 
-/// Is called with the next difference in key order; may end the scan.
+/// Receives differences in key order. Can abort the scan.
 pub type Emit<'e> = dyn FnMut(Difference) -> ControlFlow<()> + 'e;
 
-/// A cursor at the first version of a range; `None` for a range that cannot hold a key.
+/// Opens a cursor at the first version in a key range. Returns `None` if the range cannot contain any key.
 ///
-/// It sees the versions that exist now, whatever is removed later. So a caller must make the cursor first and then
-/// check that its revisions are readable: then no version of them is missing.
+/// The cursor is unaffected by later garbage collection. To be sure that no version is missing, create the
+/// cursor first and then check that the revisions are readable.
 pub fn cursor<'a>(reader: &'a dyn Reader, keys: &KeyRange) -> Result<Option<Box<dyn Cursor + 'a>>, Error> {
     let (lower, upper) = layout::range_bounds(keys);
     if lower >= upper {
@@ -36,8 +35,8 @@ pub fn cursor<'a>(reader: &'a dyn Reader, keys: &KeyRange) -> Result<Option<Box<
     Ok(Some(cursor))
 }
 
-/// Calls `emit` with each key whose existence, value or lease differs between `from` and `to`, in either order. Both
-/// must have been readable after the cursor was made.
+/// Calls `emit` for each key whose existence, value or lease differs between revisions `from` and `to`.
+/// Either revision may be the older one. Both must still have been readable after the cursor was created.
 pub fn between(cursor: &mut dyn Cursor, from: i64, to: i64, emit: &mut Emit<'_>) -> Result<(), Error> {
     let (older, newer) = (from.min(to), from.max(to));
     groups(cursor, newer, &mut |cursor, group, revision| {
@@ -64,8 +63,8 @@ pub fn between(cursor: &mut dyn Cursor, from: i64, to: i64, emit: &mut Emit<'_>)
     })
 }
 
-/// Calls `emit` with the last value of each key that is deleted at `newest`, unless it was deleted at or before
-/// `compacted`. Both revisions must be read after the cursor was made.
+/// Calls `emit` with the last value of each key that is deleted as of `newest`, skipping keys deleted at or
+/// before `compacted`. The caller must read both revisions after creating the cursor.
 pub fn deleted(
     cursor: &mut dyn Cursor,
     compacted: i64,
@@ -89,17 +88,17 @@ fn exists(cursor: &dyn Cursor) -> Result<bool, Error> {
     })
 }
 
-/// The version at the cursor, if it is one of this key.
+/// Returns the version at the cursor if it belongs to `group`.
 fn in_group(cursor: &dyn Cursor, group: &[u8]) -> Result<Option<KeyValue>, Error> {
     let Some(entry) = Entry::at(cursor)?.filter(|entry| entry.group == group) else { return Ok(None) };
     entry.written()?.map(|written| written.key_value(written.key(), true)).transpose()
 }
 
-/// Is called with the cursor at the newest version of a key, the key's group and the revision of that version. May move
-/// the cursor within the group.
+/// A callback that receives a cursor at a key's newest version, the prefix shared by all versions of that
+/// key, and the version's revision. It may move the cursor among that key's versions.
 type VisitKey<'s> = dyn FnMut(&mut dyn Cursor, &[u8], i64) -> Result<ControlFlow<()>, Error> + 's;
 
-/// Calls `visit` at the newest version that each key had at a revision.
+/// Calls `visit` for each key, with the cursor on the key's newest version as of revision `at`.
 fn groups(cursor: &mut dyn Cursor, at: i64, visit: &mut VisitKey<'_>) -> Result<(), Error> {
     let mut group = Vec::new();
     while let Some(entry) = Entry::at(cursor)? {

@@ -1,5 +1,4 @@
-//! One entry of the versions table at a cursor. Its value is read only if it is asked for: a long value is stored
-//! elsewhere.
+//! An entry of the versions table. Its value is read lazily, because large values are stored separately.
 
 use bytes::Bytes;
 use store_client::KeyValue;
@@ -8,7 +7,7 @@ use super::Error;
 use super::layout::{self, Head};
 use crate::engine::Cursor;
 
-/// The version of a key at which a cursor stands.
+/// The key version at a cursor's position.
 pub struct Entry<'c> {
     /// The key's group; see [`layout::group_key`].
     pub group: &'c [u8],
@@ -26,13 +25,13 @@ impl<'c> Entry<'c> {
         Ok(Some(Self { group, revision, front, cursor }))
     }
 
-    /// What was put, without the value; `None` for a deletion.
+    /// Returns the metadata of a put without reading the value, or `None` for a deletion.
     pub fn written(&self) -> Result<Option<Written<'_>>, Error> {
         Ok(Head::decode(self.front)?.map(|head| Written { entry: self, head }))
     }
 }
 
-/// The version that a key was given.
+/// A version created by a put.
 pub struct Written<'e> {
     entry: &'e Entry<'e>,
     head: Head,
@@ -44,17 +43,17 @@ impl Written<'_> {
         layout::group_key(self.entry.group)
     }
 
-    /// The revision that wrote it.
+    /// Returns the mod revision.
     pub fn revision(&self) -> i64 {
         self.entry.revision
     }
 
-    /// Bytes of its value.
+    /// Returns the value's length in bytes.
     pub fn value_bytes(&self) -> usize {
         self.entry.cursor.value_len() - self.head.bytes
     }
 
-    /// The version as callers see it, with its value if that is wanted.
+    /// Converts the version to a key-value pair. The value is read only if `value` is set.
     pub fn key_value(&self, key: Bytes, value: bool) -> Result<KeyValue, Error> {
         let value = if value { self.entry.cursor.value_from(self.head.bytes)? } else { Bytes::new() };
         Ok(self.head.key_value(key, self.entry.revision, value))

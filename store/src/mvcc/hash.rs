@@ -1,7 +1,7 @@
-//! A hash of all versions that clients can read: what etcd calls HashKV.
+//! A hash of all versions that clients can read, corresponding to etcd's HashKV.
 //!
-//! Members at the same revision have the same hash (invariant S5). Which versions a member has already removed from its
-//! disk does not matter, as only those count that can be read.
+//! Members at the same revision have the same hash (invariant S5). Garbage collection progress does not
+//! affect it, because only readable versions are included.
 
 use std::ops::ControlFlow;
 
@@ -22,9 +22,9 @@ pub fn content(reader: &dyn Reader, compacted: i64, revision: i64) -> Result<u32
     Ok(content.hash)
 }
 
-/// Like [`content`], from a cursor at the start of the versions table, but slower on purpose: `pace` is called with the
-/// number of bytes hashed since the last call, and may wait, or end it. Long values are not read: the hash uses the CRC
-/// that was stored with each. So it does not show whether a long value is damaged.
+/// A throttled [`content`] that starts from a cursor at the beginning of the versions table. `pace` receives
+/// the bytes hashed since its last call and may sleep or abort. Large values contribute their stored CRC
+/// without being read, so their corruption is not detected.
 pub fn paced(
     cursor: &mut dyn Cursor,
     revisions: Revisions,
@@ -59,7 +59,7 @@ pub struct Content {
 }
 
 impl Content {
-    /// Begins a hash of what can be read between two revisions.
+    /// Starts a hash of the versions readable between two revisions.
     pub fn new(compacted: i64, revision: i64) -> Self {
         Self { compacted, revision, ..Self::default() }
     }
@@ -69,7 +69,8 @@ impl Content {
         self.take(entry, record, &|hash| Ok(crc32c::crc32c_append(hash, record)))
     }
 
-    /// The same with only the front of the record. `append` adds the whole record to a hash.
+    /// Adds an entry to the hash. `front` may hold only the first bytes of the entry's record, so the caller
+    /// provides `append`, which extends a hash with the whole record.
     fn take(
         &mut self,
         entry: &[u8],

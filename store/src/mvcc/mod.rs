@@ -1,32 +1,31 @@
-//! Keys with all their versions, on an engine: what etcd calls mvcc, for multi-version concurrency control.
+//! Multi-version concurrency control (MVCC): keys and their versions on top of an engine, as in etcd.
 //!
 //! | table | key | value |
 //! |---|---|---|
 //! | versions | `k`, escaped key, `!revision` u64 BE | see [`layout::Version`] |
-//! | change log | `r`, revision u64 BE, number within the revision u32 BE | see [`layout::Logged`] |
+//! | change log | `r`, revision u64 BE, number within the revision u32 BE | see [`layout::ChangeLogRecord`] |
 //! | leases | `l`, lease u64 BE | granted time to live, index of the last renewal |
 //! | attachments | `a`, lease u64 BE, key | nothing |
 //! | times | `t`, time u64 BE | revision, see [`times`] |
 //! | users | `u`, kind, name | see [`auth::record`](crate::auth::record) |
-//! | alarms | `w`, member u64 BE, kind, by whom | nothing, see [`alarms`] |
+//! | alarms | `w`, member u64 BE, kind, manual flag | nothing, see [`alarms`] |
 //! | meta | `m`, name | see [`meta`] |
 //!
-//! The newest version of a key is the first entry of its group, so a read at any revision is one seek. There is no
-//! index of all keys in memory, as etcd has it, only a bounded [cache](key_cache) of those written lately: the store
-//! needs as much memory for a hundred million keys as for a million. The change log is what watches read history from,
-//! and what [garbage collection](gc) walks. How far it goes for which keys is decided by [`retention`].
+//! The newest version of a key is the first entry of its group, so a read at any revision is one seek. Unlike
+//! etcd, there is no in-memory index of all keys, only a bounded [cache](key_cache) of recently written ones.
+//! A hundred million keys therefore need no more memory than a million. Watches read history from the change
+//! log, and [garbage collection](gc) walks it as far as [`retention`] allows for each key.
 //!
 //! Commands write through a [`WriteTxn`], reads go through [`scan`].
 //!
 //! # Invariants
 //!
-//! - S1, a revision is assigned once, in log order, one for each transaction that changes keys: [`WriteTxn::command`]
-//!   assigns it.
-//! - S5, applying is deterministic: nothing here asks a clock or random numbers, or depends on the order of a hash map.
-//!   Members at the same revision have the same [hash](mod@hash).
+//! - S1, a revision is assigned once, in log order, one for each transaction that changes keys:
+//!   [`WriteTxn::command`] assigns it.
+//! - S5, applying is deterministic: nothing here depends on clocks, randomness or hash map order. Members at
+//!   the same revision have the same [hash](mod@hash).
 //!
-//! This module knows revisions, and which keys are attached to which lease. It must not know Raft, clocks, or who is
-//! watching.
+//! This module deals with revisions and lease attachments. It must not depend on Raft, clocks or watchers.
 
 pub mod ages;
 pub mod alarms;

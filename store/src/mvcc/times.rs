@@ -1,13 +1,14 @@
-//! Which revision was the newest at a time in the past.
+//! The time index, which maps wall-clock times to revisions.
 //!
 //! | table | key | value |
 //! |---|---|---|
-//! | times | `t`, `!` milliseconds since 1970 UTC u64 BE: newest first | revision i64 LE |
+//! | times | `t`, `!` milliseconds since the Unix epoch, u64 BE: newest first | revision i64 LE |
 //!
-//! The leader regularly proposes a command with the time of its clock. Applying asks no clock (invariant S5), so every
-//! member has the same table. Later times never have smaller revisions. If a leader's clock was ahead, a later command
-//! may have an earlier time: then the entries after that time are removed, so that a wrong clock does no lasting harm.
-//! A leader whose own clock [is behind](is_behind) proposes nothing. History expires by [ages](super::ages), not by this table.
+//! The leader periodically proposes a command with its current time. Applying it reads no clock (invariant
+//! S5), so all members have the same table. Later times never map to lower revisions. If a leader's clock was
+//! ahead, a later command may carry an earlier time. The entries after that time are then removed, so a wrong
+//! clock does no lasting harm. A leader whose clock [is behind](is_behind) proposes nothing. History expires
+//! by [ages](super::ages), not by this table.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -15,16 +16,16 @@ use super::Error;
 use super::layout::{TIMES, table};
 use crate::engine::Reader;
 
-/// A time, and the newest revision then.
+/// A time and the revision that was current at that time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RevisionTime {
-    /// Milliseconds since 1970 UTC.
+    /// Milliseconds since the Unix epoch.
     pub unix_ms: u64,
-    /// The newest revision.
+    /// The revision that was current at `unix_ms`.
     pub revision: i64,
 }
 
-/// The key of a time.
+/// Encodes a time as an engine key.
 pub fn time_key(unix_ms: u64) -> Bytes {
     let mut key = BytesMut::with_capacity(9);
     key.put_u8(TIMES);
@@ -32,7 +33,7 @@ pub fn time_key(unix_ms: u64) -> Bytes {
     key.freeze()
 }
 
-/// The time of an entry.
+/// Decodes the time from an engine key.
 pub fn time_of(entry: &[u8]) -> Result<u64, Error> {
     let field = entry.get(1..).and_then(|field| field.try_into().ok());
     field
@@ -40,18 +41,18 @@ pub fn time_of(entry: &[u8]) -> Result<u64, Error> {
         .ok_or_else(|| Error::corrupt("time key", format!("{} bytes", entry.len())))
 }
 
-/// The value of an entry.
+/// Encodes a revision as the value of a time record.
 pub fn record(revision: i64) -> Bytes {
     Bytes::copy_from_slice(&revision.to_le_bytes())
 }
 
-/// Reads [`record`].
+/// Decodes a value written by [`record`].
 pub fn revision_of(record: &[u8]) -> Result<i64, Error> {
     let field = record.try_into().map(i64::from_le_bytes);
     field.map_err(|_| Error::corrupt("time record", format!("{} bytes", record.len())))
 }
 
-/// The last recorded time at or before a time.
+/// Returns the latest time record at or before `unix_ms`.
 pub fn at(reader: &dyn Reader, unix_ms: u64) -> Result<Option<RevisionTime>, Error> {
     let mut last = None;
     visit(reader, &time_key(unix_ms), &table(TIMES).1, &mut |time| {
@@ -61,11 +62,11 @@ pub fn at(reader: &dyn Reader, unix_ms: u64) -> Result<Option<RevisionTime>, Err
     Ok(last)
 }
 
-/// The first recorded time whose revision is not before `revision`.
+/// Returns the earliest time record whose revision is at least `revision`.
 pub fn oldest(reader: &dyn Reader, revision: i64) -> Result<Option<RevisionTime>, Error> {
     let reaching = |unix_ms| Ok::<_, Error>(at(reader, unix_ms)?.filter(|time| time.revision >= revision));
     let Some(mut oldest) = reaching(u64::MAX)? else { return Ok(None) };
-    // A binary search over the times, because the table may hold days.
+    // Use binary search, because the table may hold days of records.
     let mut low = 0;
     while low < oldest.unix_ms {
         let middle = low + (oldest.unix_ms - low) / 2;
@@ -77,10 +78,11 @@ pub fn oldest(reader: &dyn Reader, revision: i64) -> Result<Option<RevisionTime>
     Ok(Some(oldest))
 }
 
-/// Whether a clock that shows `unix_ms` is behind, so that recording it would remove correct entries.
+/// Whether the clock reading `unix_ms` is behind, in which case recording it would remove correct entries.
 ///
-/// If the later entries came from a clock that was ahead instead, they were all recorded after the entry before
-/// `unix_ms`, and the period that they span fits between that entry and now.
+/// Entries later than `unix_ms` mean that either this clock is behind or the clock that recorded them was
+/// ahead. If this clock is correct, they were all recorded between the last entry before `unix_ms` and now.
+/// This clock is therefore considered behind if they span more time than that interval.
 pub fn is_behind(reader: &dyn Reader, unix_ms: u64) -> Result<bool, Error> {
     let Some(last) = at(reader, u64::MAX)?.filter(|last| last.unix_ms > unix_ms) else { return Ok(false) };
     let Some(before) = at(reader, unix_ms)? else { return Ok(true) };
@@ -88,7 +90,7 @@ pub fn is_behind(reader: &dyn Reader, unix_ms: u64) -> Result<bool, Error> {
     Ok(last.unix_ms - first_later.unix_ms > unix_ms - before.unix_ms)
 }
 
-/// The keys of the times up to `unix_ms` whose revision is before `revision`.
+/// Returns the keys of time records up to `unix_ms` whose revision is below `revision`.
 pub fn before(reader: &dyn Reader, revision: i64, unix_ms: u64) -> Result<Vec<Bytes>, Error> {
     let mut before = Vec::new();
     visit(reader, &time_key(unix_ms), &table(TIMES).1, &mut |time| {
@@ -98,7 +100,7 @@ pub fn before(reader: &dyn Reader, revision: i64, unix_ms: u64) -> Result<Vec<By
     Ok(before)
 }
 
-/// Calls `take` with the times from one key to before another, newest first, as long as it returns true.
+/// Calls `take` for the time records in `lower..upper`, newest first, until it returns `false`.
 pub fn visit(
     reader: &dyn Reader,
     lower: &[u8],

@@ -1,16 +1,15 @@
-//! Finds out which user sends a request, and refuses requests that must not be answered.
+//! Authenticates requests and rejects those that must not be served.
 //!
-//! Each call begins with [`Api::authorize`], which returns an [`Api`] that acts for the sender. The first [`Api`] acts
-//! for nobody. So if a call did not begin this way, it would be refused as soon as auth is enabled.
+//! Each call starts with [`Api::authorize`], which returns an [`Api`] that acts for the caller. The base
+//! [`Api`] is anonymous, so a call that skips this step fails closed once auth is enabled.
 //!
-//! | the request has | the sender is |
+//! | credential | user |
 //! |---|---|
 //! | a token in the metadata `token`, or else `authorization`, with or without `Bearer ` | the user that it was issued to |
-//! | a client certificate, if clients must show one | the user that its common name names |
+//! | a client certificate, if one is required | its common name |
 //!
-//! A token counts more than a certificate. A request that came through the JSON gateway (it has the metadata
-//! `grpcgateway-accept`) may have the certificate of the gateway instead of that of the client, so its certificate does
-//! not count.
+//! A token takes precedence over a certificate. The certificate is ignored for JSON gateway requests (marked
+//! by the `grpcgateway-accept` metadata), because it may be the gateway's own.
 
 use std::borrow::Cow;
 use std::future::Future;
@@ -25,21 +24,21 @@ use crate::auth::caller::Secret;
 use crate::member::Handle;
 use crate::x509::common_name;
 
-/// Who may send a request.
+/// The authorization requirement of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Allow {
-    /// Any user.
+    /// Any authenticated user.
     AnyUser,
-    /// Users with the role root.
+    /// Users with the root role.
     Root,
-    /// Users who may read or write the keys and leases that the request names. That is checked where they are read or
-    /// written.
+    /// Allows users with permission on the request's keys and leases. Permissions are checked later, when the
+    /// keys and leases are accessed.
     ByKeys,
 }
 
 impl Api {
-    /// Returns an [`Api`] that acts for the sender of a request. This costs nothing while auth is disabled. As in etcd,
-    /// a learner refuses all requests but those that it can answer alone.
+    /// Returns an [`Api`] that acts for the request's caller. Skips authentication while auth is disabled. As
+    /// in etcd, a learner rejects requests that it cannot serve locally.
     pub(super) fn authorize<T>(
         &self,
         request: &Request<T>,
@@ -48,7 +47,7 @@ impl Api {
         self.authorize_if_local(request, allow, false)
     }
 
-    /// The same for requests that a learner answers, too, if they are `local`: for what the member has itself.
+    /// Like `authorize`, but a learner accepts the request if it is `local`, meaning served from local state.
     pub(super) fn authorize_if_local<T>(
         &self,
         request: &Request<T>,
@@ -76,7 +75,7 @@ impl Api {
         }
     }
 
-    /// The same for one of the requests on a stream.
+    /// Reauthenticates the caller for one request on a stream.
     pub(super) async fn authorize_again(&self, credentials: &Credentials) -> Result<Cow<'_, Self>, Status> {
         if !self.handle.auth().is_required() {
             return Ok(Cow::Borrowed(self));
@@ -103,13 +102,13 @@ impl Api {
     }
 }
 
-/// Whether the client wants an error if this member knows no leader; see `WithRequireLeader` in etcd's client.
+/// Whether the client requests an error when there is no leader. See `WithRequireLeader` in etcd's client.
 pub(super) fn needs_leader(metadata: &MetadataMap) -> bool {
     metadata.get("hasleader").is_some_and(|value| value == "true")
 }
 
-/// Returns once this member has been without a leader for longer than an election takes. Returns an error if the member
-/// stops.
+/// Returns once this member has been without a leader for longer than an election takes. Returns an error if
+/// the member stops.
 pub(super) async fn leader_lost(handle: Handle) -> Result<(), RecvError> {
     let mut leadership = handle.leadership();
     loop {
@@ -123,7 +122,7 @@ pub(super) async fn leader_lost(handle: Handle) -> Result<(), RecvError> {
 
 fn token(metadata: &MetadataMap) -> Option<String> {
     let value = metadata.get("token").or_else(|| metadata.get("authorization"))?;
-    // A value that is not text is refused like any wrong token.
+    // A non-text value is rejected like any invalid token.
     let text = value.to_str().unwrap_or_default();
     Some(text.strip_prefix("Bearer ").unwrap_or(text).to_owned())
 }

@@ -1,4 +1,4 @@
-//! Converts requests of etcd's protocol to those of the store, and results to responses.
+//! Converts between etcd protocol messages and the store's requests and results.
 
 use bytes::Bytes;
 use proto::etcd::etcdserverpb as pb;
@@ -10,7 +10,8 @@ use tonic::Status;
 
 use super::error;
 
-/// A range: no end means one key, an end of one zero byte everything from the key on.
+/// Converts an etcd key range. An empty end selects one key, and a single zero byte selects all keys from
+/// `key` onward.
 pub fn keys(key: Bytes, range_end: Bytes) -> KeyRange {
     if range_end.is_empty() {
         KeyRange::Key(key)
@@ -28,7 +29,7 @@ fn some_keys(key: Bytes, range_end: Bytes) -> Result<KeyRange, Status> {
     Ok(keys(key, range_end))
 }
 
-/// Sorting and filtering that a range request asks for. The store does not do it, so it is done with the result.
+/// The sorting and filtering of a range request, applied to the store's result afterward.
 #[derive(Clone, Debug, Default)]
 pub struct Shaping {
     sort: Option<(pb::range_request::SortTarget, bool)>,
@@ -75,8 +76,8 @@ pub fn range(request: pb::RangeRequest) -> Result<(Range, Option<Shaping>), Stat
     if range.count_only || (shaping.sort.is_none() && filters == [0; 4]) {
         return Ok((range, None));
     }
-    // The limit counts what is left after filtering and sorting, and sorting may need the values. Unless no order is
-    // asked for: then etcd sorts only what a limited range finds, and the one after it.
+    // The limit applies after filtering and sorting, which may need the values. With no sort order or filter,
+    // however, etcd sorts only the first `limit + 1` keys.
     let unordered = order == SortOrder::None && filters == [0; 4];
     range.limit = if unordered && limit > 0 { limit.saturating_add(1) } else { 0 };
     range.keys_only = false;
@@ -84,7 +85,7 @@ pub fn range(request: pb::RangeRequest) -> Result<(Range, Option<Shaping>), Stat
 }
 
 impl Shaping {
-    /// Filters, sorts and cuts, in this order.
+    /// Filters, sorts and truncates the result, in that order.
     pub fn apply(&self, mut result: RangeResult) -> RangeResult {
         use pb::range_request::SortTarget;
         let within =
@@ -94,7 +95,7 @@ impl Shaping {
                 && within(kv.create_revision, self.min_create, self.max_create)
         });
         if let Some((target, descending)) = self.sort {
-            // Stable in both directions: what is equal stays in the order of keys, as in etcd.
+            // Stable in both directions: ties stay in key order, as in etcd.
             result.kvs.sort_by(|a, b| {
                 let (a, b) = if descending { (b, a) } else { (a, b) };
                 match target {
@@ -117,8 +118,8 @@ impl Shaping {
     }
 }
 
-/// A write. What contradicts itself is refused here already, so that of several faults in a transaction the first is
-/// named.
+/// Converts and validates a put request. Validating during conversion ensures that a transaction with several
+/// invalid operations reports the first one.
 pub fn put(request: pb::PutRequest) -> Result<Op, Status> {
     if request.key.is_empty() {
         return Err(error::invalid(validate::EMPTY_KEY));
@@ -139,12 +140,12 @@ pub fn put(request: pb::PutRequest) -> Result<Op, Status> {
     })
 }
 
-/// A deletion.
+/// Converts a delete request.
 pub fn delete(request: pb::DeleteRangeRequest) -> Result<Op, Status> {
     Ok(Op::Delete { keys: some_keys(request.key, request.range_end)?, prev_kv: request.prev_kv })
 }
 
-/// What to do with the results of a transaction, in the shape of its branches.
+/// The post-processing for each operation in a transaction's branches.
 #[derive(Debug, Default)]
 pub struct TxnShaping {
     success: Vec<OpShaping>,
@@ -158,7 +159,7 @@ enum OpShaping {
     Txn(TxnShaping),
 }
 
-/// A transaction, and what to do with its result.
+/// Converts a transaction request, and returns the post-processing for its result.
 pub fn txn(request: pb::TxnRequest, ops_max: usize, depth: usize) -> Result<(Txn, TxnShaping), Status> {
     let lengths = [request.compare.len(), request.success.len(), request.failure.len()];
     let most = lengths.into_iter().max().unwrap_or(0);
@@ -166,7 +167,7 @@ pub fn txn(request: pb::TxnRequest, ops_max: usize, depth: usize) -> Result<(Txn
         return Err(error::invalid(validate::TOO_MANY_OPS));
     }
     let compare = request.compare.into_iter().map(compare).collect::<Result<_, _>>()?;
-    // A transaction within has what this one leaves.
+    // Nested transactions get the remainder of the operation limit.
     let left = ops_max - most;
     let (success, success_shaping) = branch(request.success, left, depth)?;
     let (failure, failure_shaping) = branch(request.failure, left, depth)?;
@@ -212,7 +213,7 @@ fn compare(request: pb::Compare) -> Result<Compare, Status> {
         CompareResult::NotEqual => Order::NotEqual,
     };
     let kind = CompareTarget::try_from(request.target).map_err(invalid)?;
-    // A target of another kind than announced counts as the zero of the announced kind, as in etcd.
+    // As in etcd, a value that does not match the declared target is treated as that target's zero value.
     let target = match (kind, request.target_union) {
         (CompareTarget::Version, Some(TargetUnion::Version(version))) => Target::Version(version),
         (CompareTarget::Version, _) => Target::Version(0),
@@ -232,7 +233,7 @@ fn compare(request: pb::Compare) -> Result<Compare, Status> {
     Ok(Compare { keys: some_keys(request.key, request.range_end)?, target, order })
 }
 
-/// An answer to a read.
+/// Builds a range response.
 pub fn range_response(header: Option<pb::ResponseHeader>, result: RangeResult) -> pb::RangeResponse {
     pb::RangeResponse {
         header,
@@ -242,7 +243,7 @@ pub fn range_response(header: Option<pb::ResponseHeader>, result: RangeResult) -
     }
 }
 
-/// An answer to a transaction. Answers inside it carry only the revision, as in etcd.
+/// Builds a transaction response. As in etcd, the headers of inner responses carry only the revision.
 pub fn txn_response(
     header: Option<pb::ResponseHeader>,
     result: TxnResult,
@@ -264,8 +265,8 @@ fn changes(result: &OpResult) -> bool {
     }
 }
 
-/// How far a transaction has come when an operation inside it is answered: the revision it makes exists from its first
-/// change on.
+/// Tracks the revision to report in a transaction's inner responses. Operations before the first write report
+/// the previous revision, and the rest report the new one.
 struct Progress {
     reached: Revision,
     last: Revision,
@@ -317,7 +318,7 @@ impl Progress {
                     OpShaping::Txn(shaping) => shaping,
                     OpShaping::Plain | OpShaping::Range(_) => &plain,
                 };
-                // Not even the revision: that of the whole transaction counts, as in etcd.
+                // As in etcd, a nested transaction has an empty header. The outer revision applies.
                 Response::ResponseTxn(self.txn(Some(pb::ResponseHeader::default()), nested, shaping))
             }
         };

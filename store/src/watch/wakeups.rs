@@ -1,5 +1,5 @@
-//! Wakes one task that waits for many watchers, and tells it which of them have news: the task of a gRPC stream with
-//! thousands of watches.
+//! Wakes a task that serves many watchers, such as a gRPC stream with thousands of watches, and reports which
+//! are ready.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -9,17 +9,17 @@ use std::task::{Context, Poll};
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 
-/// The watchers that have news, by the ids that the waiting task gave them.
+/// The set of ready watchers, by the IDs that the waiting task assigned.
 #[derive(Debug, Default)]
 pub struct Wakeups {
     woken: Mutex<Vec<i64>>,
-    /// Whether there are any. Most polls find none, and do not lock.
+    /// Whether `woken` is non-empty. Lets most polls skip the lock.
     some: AtomicBool,
     waiting: AtomicWaker,
 }
 
 impl Wakeups {
-    /// A watcher has news.
+    /// Marks a watcher as ready and wakes the task.
     pub(super) fn wake(&self, id: i64) {
         {
             let mut woken = self.woken.lock();
@@ -29,20 +29,20 @@ impl Wakeups {
         self.waiting.wake();
     }
 
-    /// Appends the ids of the watchers that have had news since the last call. If there are none, has the task woken
-    /// when there is one.
+    /// Appends the IDs of the watchers that became ready since the last call, or registers the waker if there
+    /// are none.
     pub fn poll_woken(&self, context: &mut Context<'_>, ids: &mut VecDeque<i64>) -> Poll<()> {
         self.poll(context, |woken| ids.extend(woken.drain(..)))
     }
 
-    /// Waits until a watcher has news, whichever it is.
+    /// Waits until any watcher is ready.
     pub(super) async fn any(&self) {
         poll_fn(|context| self.poll(context, Vec::clear)).await;
     }
 
     fn poll(&self, context: &mut Context<'_>, take: impl FnOnce(&mut Vec<i64>)) -> Poll<()> {
         if !self.some.load(Ordering::Acquire) {
-            // In this order: news that comes after the second check wakes the task.
+            // Register before rechecking, so that no wakeup is lost.
             self.waiting.register(context.waker());
             if !self.some.load(Ordering::Acquire) {
                 return Poll::Pending;

@@ -1,5 +1,5 @@
-//! One state machine without Raft: commands are applied as they are made. What the golden scripts and the comparison
-//! with the model run on.
+//! A state machine without Raft that applies commands immediately. Used by the golden scripts and the model
+//! tests.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,11 +19,11 @@ use store_client::{
 };
 use tokio::time::Instant;
 
-/// A member that agrees with itself at once.
+/// A single state machine that applies commands without consensus.
 pub struct Local {
     engine: Arc<dyn Engine>,
     pub machine: Arc<Machine>,
-    /// Of the last command; the task that ends leases counts on, too.
+    /// The index of the last command, shared with the lease expiry task.
     index: Arc<AtomicU64>,
     next_lease: AtomicU64,
     _expiry: Option<tokio_util::task::AbortOnDropHandle<()>>,
@@ -45,7 +45,7 @@ impl Local {
         Self::new(Arc::new(MemoryEngine::new()))
     }
 
-    /// A new state machine on what the engine holds.
+    /// Opens a new state machine on the same engine.
     pub fn reopen(self) -> Self {
         Self::new(self.engine)
     }
@@ -165,7 +165,7 @@ impl Kv for Local {
     }
 }
 
-/// With a task that ends leases, as the duties of a member do.
+/// Adds a lease expiry task, like the one that a real member runs.
 fn with_expiry(mut local: Local) -> Local {
     let machine = local.machine.clone();
     let index = local.index.clone();

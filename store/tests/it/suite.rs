@@ -1,4 +1,4 @@
-//! openraft's own suite of the storage, with our state on both engines.
+//! Runs openraft's storage test suite against the state machine on both engines.
 
 use std::path::Path;
 use std::sync::Arc;

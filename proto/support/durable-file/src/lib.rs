@@ -1,7 +1,7 @@
 //! Replaces files atomically and durably.
 //!
-//! The contents go to a temporary file in the target's directory. The file gets its mode and owner, is synced and is
-//! renamed to the target. Then the directory is synced. All functions block.
+//! The contents are written to a temporary file in the target's directory. After its mode and owner are set,
+//! the file is fsynced and renamed to the target, and the directory is fsynced. All functions block.
 //!
 //! ```
 //! # let directory = tempfile::tempdir()?;
@@ -11,11 +11,13 @@
 //! ```
 //!
 //! 1. A reader sees the old contents or the new ones, also after a crash.
-//! 2. The temporary file has a random name and is created exclusively, so a planted file or link is never written to.
-//!    A symbolic link at the target is replaced, not followed.
-//! 3. A failure before the rename, such as a full disk, leaves the target unchanged and removes the temporary file.
-//! 4. A crash can leave a temporary file, which a later write removes: see [`remove_leftovers`]. Its name starts with
-//!    a dot and ends in `.tmp`, so code that skips hidden files or selects by extension ignores it.
+//! 2. The temporary file has a random name and is created exclusively, so a planted file or link is never
+//!    written to. A symbolic link at the target is replaced, not followed.
+//! 3. A failure before the rename, such as a full disk, leaves the target unchanged and removes the temporary
+//!    file.
+//! 4. A crash can leave a temporary file, which a later write removes: see [`remove_leftovers`]. Its name
+//!    starts with a dot and ends in `.tmp`, so code that skips hidden files or selects by extension ignores
+//!    it.
 
 use std::{
     fs::{self, File, Permissions, TryLockError},
@@ -29,12 +31,13 @@ use rustix::fs::{Mode, OFlags};
 
 const SUFFIX: &str = ".kontiki.tmp";
 const PRIVATE: u32 = 0o600;
-/// Characters of the target's name in a temporary name, which must fit in 255 bytes.
+/// Maximum number of characters of the target's name in a temporary name, which must fit in 255 bytes.
 const NAME_CHARS_MAX: usize = 48;
-/// Idle time before another target's temporary file is removed. Some network file systems hide other hosts' locks.
+/// How long a temporary file for a different target must be idle before it is removed. Locks alone are
+/// insufficient, because some network filesystems do not expose other hosts' locks.
 const ABANDONED_AFTER: Duration = Duration::from_secs(600);
 
-/// How a file is written.
+/// Options for writing a file.
 #[derive(Clone, Copy, Debug, Default)]
 #[must_use]
 pub struct Options {
@@ -60,7 +63,8 @@ impl Options {
         Self { uid, gid, ..self }
     }
 
-    /// Skips both syncs. The write stays atomic if the process dies, but a power failure can lose or truncate the file.
+    /// Skips both syncs. The write stays atomic if the process dies, but a power failure can lose or truncate
+    /// the file.
     pub fn no_sync(self) -> Self {
         Self { no_sync: true, ..self }
     }
@@ -81,14 +85,15 @@ impl Options {
 
     /// The streaming form of [`write`](Self::write).
     pub fn create(self, path: &Path) -> io::Result<Writer> {
-        // This comes first because leftovers may be what fills the disk.
+        // Clean up first, because stale temporary files may be filling the disk.
         remove_leftovers(path);
         loop {
             let temporary =
                 parent(path).join(format!("{}{}{SUFFIX}", prefix(path), uuid::Uuid::new_v4().simple()));
             let file = File::options().write(true).create_new(true).mode(PRIVATE).open(&temporary)?;
             let writer = Writer { file, temporary, target: path.to_owned(), options: self };
-            // The lock marks the file as in use. A concurrent writer may have taken it for a leftover just before.
+            // The lock marks the file as in use. A concurrent writer may have removed the file as stale
+            // before it was locked.
             if !is_contended(writer.file.try_lock()) && writer.temporary.try_exists()? {
                 return Ok(writer);
             }
@@ -96,7 +101,8 @@ impl Options {
     }
 }
 
-/// An unbuffered file that replaces its target on [`commit`](Self::commit). Dropping it discards the contents.
+/// An unbuffered file that replaces its target on [`commit`](Self::commit). Dropping it discards the
+/// contents.
 #[derive(Debug)]
 #[must_use]
 pub struct Writer {
@@ -112,18 +118,19 @@ impl Writer {
         &self.file
     }
 
-    /// Where the contents can be read back before they are committed.
+    /// Returns the temporary file's path, so that its contents can be read before committing.
     pub fn temporary_path(&self) -> &Path {
         &self.temporary
     }
 
-    /// Replaces the target. If only the directory sync fails, the new contents are visible but may not be durable.
+    /// Replaces the target. If only the directory sync fails, the new contents are visible but may not be
+    /// durable.
     pub fn commit(mut self) -> io::Result<()> {
         let target = std::mem::take(&mut self.target);
         self.commit_as(&target)
     }
 
-    /// Commits to another path in the same directory, for names that depend on the contents.
+    /// Commits to a different path in the same directory. Useful when the file name depends on the contents.
     pub fn commit_as(self, target: &Path) -> io::Result<()> {
         let Options { mode, uid, gid, no_sync } = self.options;
         if uid.is_some() || gid.is_some() {
@@ -154,7 +161,7 @@ impl Write for Writer {
 
 impl Drop for Writer {
     fn drop(&mut self) {
-        // After a commit the name no longer exists.
+        // After a commit, the temporary path no longer exists, so ignore errors.
         let _ = fs::remove_file(&self.temporary);
     }
 }
@@ -173,7 +180,7 @@ pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
 /// Makes the entries of a directory durable.
 pub fn sync_directory(path: &Path) -> io::Result<()> {
     match File::open(path)?.sync_all() {
-        // Some file systems, such as the shared directories of virtual machines, do not support it.
+        // Some file systems, such as VM shared directories, do not support fsync on a directory.
         Err(error) if error.kind() == io::ErrorKind::InvalidInput => Ok(()),
         result => result,
     }
@@ -185,8 +192,9 @@ fn is_temporary(path: &Path) -> bool {
     name.starts_with('.') && name.ends_with(SUFFIX)
 }
 
-/// Removes the temporary files of crashed writers from the directory of `target`: its own at once, and those of other
-/// targets once they are ten minutes old. Every write does this first. Errors are ignored.
+/// Removes temporary files left by crashed writers in the directory of `target`. Files for `target` are
+/// removed immediately, and files for other targets after ten minutes. Called before every write. Errors are
+/// ignored.
 pub fn remove_leftovers(target: &Path) {
     let prefix = prefix(target);
     let entries = fs::read_dir(parent(target)).into_iter().flatten().flatten();
@@ -203,12 +211,13 @@ pub fn remove_leftovers(target: &Path) {
     }
 }
 
-/// Any other error means that the file system has no locks, which must not prevent writes.
+/// Whether the lock is held elsewhere. Other errors mean that the file system lacks locks, which must not
+/// prevent writes.
 fn is_contended(lock: Result<(), TryLockError>) -> bool {
     matches!(lock, Err(TryLockError::WouldBlock))
 }
 
-/// The start of a target's temporary names.
+/// The name prefix of a target's temporary files.
 fn prefix(target: &Path) -> String {
     format!(".{:.NAME_CHARS_MAX$}.", target.file_name().unwrap_or_default().to_string_lossy())
 }

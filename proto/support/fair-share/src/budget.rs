@@ -1,4 +1,4 @@
-//! Tracks what each tenant holds of a budget.
+//! Tracks each tenant's usage of a budget.
 
 use std::{
     collections::HashMap,
@@ -26,7 +26,7 @@ pub struct Permit {
     amount: AtomicUsize,
 }
 
-/// Tokio's mutex serves its waiters in order.
+/// A FIFO wait queue, relying on the fairness of Tokio's mutex.
 type Queue = tokio::sync::Mutex<()>;
 
 #[derive(Debug)]
@@ -45,7 +45,7 @@ struct Usage {
 }
 
 impl Budget {
-    /// Creates an unused budget.
+    /// Creates a budget with all units available.
     pub fn new(limits: Limits) -> Self {
         Self(Arc::new(Shared {
             limits,
@@ -65,7 +65,7 @@ impl Budget {
         self.try_acquire_many(tenant, 1)
     }
 
-    /// Takes `amount` units, or none.
+    /// Acquires `amount` units, or returns `None` without acquiring any.
     pub fn try_acquire_many(&self, tenant: &Tenant, amount: usize) -> Option<Permit> {
         let tenant = if self.0.take(Some(tenant), amount) {
             Some(tenant.clone())
@@ -77,12 +77,13 @@ impl Budget {
         Some(Permit { budget: Arc::clone(&self.0), tenant, amount: amount.into() })
     }
 
-    /// Waits for one unit. Each tenant has its own queue, so its backlog delays no other tenant. Cancel-safe; the caller bounds the wait.
+    /// Waits until the tenant can acquire one unit. Each tenant has its own queue, so its backlog does not
+    /// delay other tenants. Cancel-safe. There is no timeout, so the caller must apply one.
     pub async fn acquire(&self, tenant: &Tenant) -> Permit {
         let queue = self.queue(tenant);
         let _first = queue.lock().await;
         loop {
-            // Created before the attempt, so that no release is missed.
+            // Subscribe before trying to acquire, so that no release is missed.
             let released = self.0.released.notified();
             if let Some(permit) = self.try_acquire(tenant) {
                 return permit;
@@ -106,7 +107,8 @@ impl Budget {
 }
 
 impl Shared {
-    /// Charges a tenant, or else the reserve.
+    /// Charges `amount` to the tenant, or to the reserve if `tenant` is `None`. Returns false if it exceeds
+    /// the limit.
     fn take(&self, tenant: Option<&Tenant>, amount: usize) -> bool {
         let mut usage = self.usage.lock();
         let held = tenant.and_then(|tenant| usage.by_tenant.get(tenant).copied()).unwrap_or(0);
@@ -123,7 +125,8 @@ impl Shared {
 }
 
 impl Permit {
-    /// Adds units to this permit. Returns false, and changes nothing, if that would exceed the tenant's share.
+    /// Adds units to this permit. Returns false, and changes nothing, if that would exceed the tenant's
+    /// share.
     #[must_use]
     pub fn try_grow(&self, amount: usize) -> bool {
         let is_admitted = self.budget.take(self.tenant.as_ref(), amount);

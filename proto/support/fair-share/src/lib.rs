@@ -1,7 +1,7 @@
 //! Divides a limited resource among tenants, so that no tenant can exhaust it.
 //!
-//! A [`Budget`] is a semaphore that knows which [`Tenant`] holds each [`Permit`]. Its unit is up to the caller: requests, connections
-//! or bytes. A [`RateLimit`] bounds how often each tenant does something.
+//! A [`Budget`] is a semaphore that tracks which [`Tenant`] holds each [`Permit`]. The caller chooses the
+//! unit: requests, connections or bytes. A [`RateLimit`] limits each tenant's operation rate.
 //!
 //! ```text
 //! |<--------------------- capacity --------------------->|
@@ -10,7 +10,8 @@
 //!                                                    '-- only tenants that stay within the guarantee
 //! ```
 //!
-//! Permits are never revoked. Instead, a tenant is refused while there is still room for others.
+//! Permits are never revoked. Instead, a tenant's requests are rejected early enough to leave capacity for
+//! other tenants.
 
 mod budget;
 mod limits;

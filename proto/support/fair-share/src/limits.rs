@@ -1,35 +1,36 @@
-//! Decides whether a tenant may take more of a budget. Pure.
+//! Pure logic that decides whether a tenant may acquire more units from a budget.
 
 /// The size of a budget and how it is divided.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Units for all tenants together.
+    /// The total number of units shared by all tenants.
     pub capacity: usize,
-    /// How many of them one tenant may hold.
+    /// The limit for a single tenant.
     pub share: Share,
-    /// Additional units for administrators who are refused as tenants.
+    /// Additional units for administrators whose regular share is exhausted.
     pub reserve: usize,
 }
 
 /// How many units one tenant may hold.
 #[derive(Clone, Copy, Debug)]
 pub enum Share {
-    /// At most this many.
+    /// A fixed maximum number of units.
     Fixed(usize),
-    /// A share that shrinks as the budget fills, so each greedy tenant leaves a part of what it found.
+    /// A share that shrinks as the budget fills, so a greedy tenant always leaves some capacity for others.
     Fair {
-        /// A tenant may hold this multiple of the free units: with 1 it takes half of what it finds, with 9 it takes nine tenths.
+        /// A tenant may hold this multiple of the free units. With 1 it can take half of the available units,
+        /// and with 9 it can take 90%.
         factor: usize,
-        /// Units that do not count as free. They back the guarantee.
+        /// Units excluded from the free capacity when computing shares, so that `guaranteed` can be honored.
         floor: usize,
-        /// Units that a tenant may hold as long as any are left.
+        /// The minimum share for each tenant, as long as capacity remains.
         guaranteed: usize,
     },
 }
 
 impl Limits {
-    /// The usual division: one tenant gets up to three eighths, the last quarter is for tenants that hold little, and administrators
-    /// have a quarter on top.
+    /// Returns the default limits. A single tenant may use up to 3/8 of the capacity, the last quarter is
+    /// kept for tenants with low usage, and administrators have an extra quarter in reserve.
     pub const fn fair(capacity: usize) -> Self {
         let share = Share::Fair { factor: 1, floor: capacity / 4, guaranteed: capacity.div_ceil(128) };
         Self { capacity, share, reserve: capacity.div_ceil(4) }
@@ -40,7 +41,8 @@ impl Limits {
         Self { capacity, share: Share::Fixed(share), reserve: 0 }
     }
 
-    /// Whether a tenant that holds `held` of the `used` units may take `amount` more.
+    /// Whether a tenant may acquire `amount` more units, given its own usage `held` and the total usage
+    /// `used`.
     pub(crate) fn admits(&self, used: usize, held: usize, amount: usize) -> bool {
         let free = self.capacity - used;
         let share = match self.share {

@@ -7,12 +7,12 @@ use tokio::time::Instant;
 
 use crate::Tenant;
 
-/// Limits how often each tenant does something. Administrators are exempt.
+/// A per-tenant rate limiter. Administrators are exempt.
 #[derive(Debug)]
 pub struct RateLimit {
     interval: Duration,
     burst: u32,
-    /// When each recently active tenant has its full burst again.
+    /// The time at which each recently active tenant's burst allowance is fully replenished.
     refilled: Mutex<HashMap<Tenant, Instant>>,
 }
 

@@ -1,11 +1,11 @@
-//! The party that usage is charged to.
+//! Tenant identities for usage accounting.
 
 use std::{
     net::{IpAddr, Ipv6Addr},
     sync::Arc,
 };
 
-/// The party that usage is charged to. It must be an identity that an attacker cannot multiply.
+/// The identity that usage is charged to. An attacker must not be able to obtain many such identities.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Tenant {
     /// A user or a namespace.
@@ -16,7 +16,8 @@ pub enum Tenant {
     Address(IpAddr),
 }
 
-/// The address that identifies a client on the internet. An IPv6 subscriber usually controls a whole /64.
+/// Returns the address that identifies a client on the internet. An IPv6 address is truncated to its /64
+/// prefix, because one subscriber usually controls the whole prefix.
 pub fn subscriber(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => IpAddr::V6(Ipv6Addr::from_bits(address.to_bits() >> 64 << 64)),

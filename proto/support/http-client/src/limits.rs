@@ -1,9 +1,9 @@
-//! Bounds of the connection pool.
+//! Connection pool limits.
 
 use std::time::Duration;
 
-/// Idle connections that are kept for one host; client-go's figure.
+/// Maximum number of idle connections per host. Matches client-go.
 pub const IDLE_CONNECTIONS_MAX: usize = 25;
 
-/// How long an idle connection is kept; client-go's figure.
+/// How long an idle connection stays open. Matches client-go.
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(90);

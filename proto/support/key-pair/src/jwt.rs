@@ -1,7 +1,7 @@
 //! Signs and verifies JSON Web Tokens with aws-lc-rs.
 //!
-//! `jsonwebtoken` has one crypto provider per process, and panics if a binary enables two. Kontiki therefore enables
-//! none, and uses that crate only to parse headers and keys.
+//! `jsonwebtoken` has one crypto provider per process, and panics if a binary enables two. Kontiki therefore
+//! enables none, and uses that crate only to parse headers and keys.
 
 use aws_lc_rs::{
     digest, hmac,
@@ -21,7 +21,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{JwtKey, Kind};
 
-/// Signs claims with the algorithm of the header.
+/// Signs `claims` using the algorithm specified in `header`.
 pub fn sign(header: &Header, claims: &impl Serialize, key: &EncodingKey) -> Result<String, Error> {
     if key.family() != header.alg.family() {
         return Err(ErrorKind::InvalidAlgorithm.into());
@@ -32,7 +32,8 @@ pub fn sign(header: &Header, claims: &impl Serialize, key: &EncodingKey) -> Resu
     Ok(format!("{message}.{}", encode(&signed.ok_or(ErrorKind::InvalidKeyFormat)?)))
 }
 
-/// Returns the claims of a token that was signed with this key and algorithm. The caller must validate the claims.
+/// Returns the claims of a token that was signed with this key and algorithm. The caller must validate the
+/// claims.
 pub fn verify<T: DeserializeOwned>(token: &str, key: &DecodingKey, algorithm: Algorithm) -> Result<T, Error> {
     // Without the second check, a public key could be used as an HMAC secret.
     if jsonwebtoken::decode_header(token)?.alg != algorithm || key.family() != algorithm.family() {
@@ -46,7 +47,7 @@ pub fn verify<T: DeserializeOwned>(token: &str, key: &DecodingKey, algorithm: Al
     Ok(jsonwebtoken::dangerous::insecure_decode::<T>(token)?.claims)
 }
 
-/// Returns the public JSON Web Key of a key. Its ID is its SHA-256 thumbprint (RFC 7638).
+/// Returns the public key as a JSON Web Key, with its SHA-256 thumbprint (RFC 7638) as the key ID.
 pub fn public_jwk(key: &JwtKey) -> Result<Jwk, Error> {
     // The thumbprint is the hash of exactly these members, in this order.
     let members = match key.kind {
@@ -167,7 +168,8 @@ mod tests {
         }
     }
 
-    /// Earlier versions issued tokens and key IDs with `jsonwebtoken`, and both versions run during an upgrade.
+    /// Earlier Kontiki versions issued tokens and key IDs with `jsonwebtoken`. The results must match,
+    /// because old and new versions run side by side during an upgrade.
     #[test]
     fn tokens_and_key_ids_match_those_of_jsonwebtoken() {
         check(

@@ -1,7 +1,7 @@
 //! Generates and reads private keys.
 //!
-//! Generated keys are ECDSA P-256. The algorithm is named here because rcgen's default differs between its patch releases.
-//! Keys that users supply may be ECDSA, RSA or Ed25519, in PKCS #8, SEC1 or PKCS #1.
+//! Generated keys are ECDSA P-256. The algorithm is named here because rcgen's default differs between its
+//! patch releases. Keys that users supply may be ECDSA, RSA or Ed25519, in PKCS #8, SEC1 or PKCS #1.
 
 pub mod jwt;
 
@@ -31,7 +31,7 @@ pub fn from_pem(pem: &str) -> Result<KeyPair, Error> {
     KeyPair::try_from(&der)
 }
 
-/// A key's algorithm, among those that can sign JSON Web Tokens.
+/// A key algorithm that can sign JSON Web Tokens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// ECDSA on the curve P-256.

@@ -1,8 +1,8 @@
-//! Whether this member is in contact with a quorum: as a leader with its followers, else with its leader.
+//! Tracks whether this member is in contact with a quorum: through its followers if it is the leader, or else
+//! through the leader.
 //!
-//! openraft names the last leader it knows until there is another, even when that leader cannot be reached
-//! any more. Clients need to know that there is no leader, because then another member serves their watches
-//! better.
+//! openraft reports the last known leader until a new one is elected, even if that leader is unreachable.
+//! Clients need to know that there is no leader so that they can move their watches to another member.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -12,9 +12,9 @@ use tokio::time::Instant;
 
 pub(in crate::adapter) struct QuorumContact {
     start: Instant,
-    /// Milliseconds from `start` to the last message of a leader.
+    /// Milliseconds from `start` to the last message from a leader.
     heard_ms: AtomicU64,
-    /// The last term in which this member led.
+    /// The last term in which this member was the leader.
     led_term: AtomicU64,
     in_contact: watch::Sender<bool>,
 }
@@ -29,20 +29,20 @@ impl QuorumContact {
         }
     }
 
-    /// A leader has sent a message.
+    /// Records a message from a leader.
     pub(in crate::adapter) fn heard_leader(&self) {
         self.heard_ms.store(self.now_ms(), Ordering::Relaxed);
     }
 
-    /// This member leads in `term`. That a quorum has just voted for it counts as a message, until followers
-    /// answer it.
+    /// Records that this member is the leader in `term`. Winning the election counts as contact until
+    /// followers respond.
     pub(in crate::adapter) fn elected(&self, term: u64) {
         if self.led_term.swap(term, Ordering::Relaxed) != term {
             self.heard_leader();
         }
     }
 
-    /// Whether the last message of a leader, or the election of this member, was so recent.
+    /// Whether this member heard from a leader, or was elected, within `time`.
     pub(in crate::adapter) fn heard_within(&self, time: Duration) -> bool {
         let silence_ms = self.now_ms().saturating_sub(self.heard_ms.load(Ordering::Relaxed));
         u128::from(silence_ms) < time.as_millis()

@@ -1,7 +1,7 @@
-//! The index that a linearizable read must wait for (S4), and the wait.
+//! Determines the read index for linearizable reads (S4) and waits for it to be applied.
 //!
-//! A leader confirms with a quorum, after the question, that it still leads. Only a leader that is the sole
-//! voter needs no confirmation.
+//! After receiving the request, the leader confirms its leadership with a quorum, unless it is the sole
+//! voter.
 
 use std::time::Duration;
 
@@ -23,18 +23,18 @@ pub(crate) struct Reads {
     pub(super) consensus: Consensus,
     pub(super) leadership: Leadership,
     pub(super) machine: Machine,
-    /// Whether the disk of the log is full.
+    /// Whether the log's disk is full.
     pub(super) log_full: watch::Receiver<bool>,
-    /// How long a quorum takes at most to answer heartbeats, on the links that the interval between them is
-    /// meant for.
+    /// The maximum expected time for a quorum to acknowledge a heartbeat, derived from the heartbeat
+    /// interval.
     pub(super) round_trip_max: Duration,
-    /// How long members promise not to elect another leader.
+    /// The leader lease, during which followers do not vote for another candidate.
     #[cfg(feature = "known-bugs")]
     pub(super) lease: Duration,
 }
 
 impl Reads {
-    /// As the leader, returns the commit index, confirmed by a quorum after the call.
+    /// Returns the commit index, confirmed by a quorum after this call starts. Only valid on the leader.
     pub(super) async fn read_index(&self) -> Result<Outcome, Refusal> {
         #[cfg(feature = "known-bugs")]
         if let Some(index) = self.unconfirmed_index() {
@@ -45,9 +45,8 @@ impl Reads {
         if let Ok(index) = tokio::time::timeout(self.round_trip_max, &mut by_heartbeats).await {
             return index.map(Outcome::ReadIndex);
         }
-        // openraft waits for the answer to a heartbeat no longer than until the next one is due. Where a
-        // round trip takes that long, no heartbeat would ever confirm a read, but a committed entry does. A
-        // full log cannot take one.
+        // openraft times out a heartbeat when the next one is due. On slower links heartbeats never confirm a
+        // read, so fall back to committing a no-op entry, unless the log is full.
         if *self.log_full.borrow() {
             return by_heartbeats.await.map(Outcome::ReadIndex);
         }
@@ -71,14 +70,13 @@ impl Reads {
         }
     }
 
-    /// The last applied index, if this member leads and is the only voter: then it is the quorum, and has
-    /// itself applied whatever was acknowledged.
+    /// Returns the last applied index if this member is the leader and sole voter. Such a member forms a
+    /// quorum by itself and has applied every acknowledged write.
     pub(crate) fn index_as_only_voter(&self) -> Option<u64> {
         self.leadership.leads_as_only_voter().then(|| self.machine.applied_next().checked_sub(1)).flatten()
     }
 
-    /// Whether this member leads and is the whole group, learners included: no other member has to know what
-    /// it knows.
+    /// Whether this member is the leader and there are no other members, not even learners.
     pub(crate) fn is_whole_group(&self) -> bool {
         self.index_as_only_voter().is_some()
             && self.consensus.metrics.borrow_watched().membership_config.nodes().nth(1).is_none()
@@ -100,9 +98,9 @@ impl Reads {
         }
     }
 
-    /// Bugs M6 and M7: a leader answers without a quorum. With M7 it does so for as long as a quorum has
-    /// promised to elect no other, and ignores that the promise does not bind the member that it has itself
-    /// asked to lead.
+    /// Injects bugs M6 and M7, in which the leader serves reads without quorum confirmation. M7 relies on the
+    /// leader lease, which is unsafe because the target of a leadership transfer can be elected before the
+    /// lease expires.
     #[cfg(feature = "known-bugs")]
     fn unconfirmed_index(&self) -> Option<u64> {
         use openraft::Instant as _;

@@ -1,4 +1,5 @@
-//! Watchers of the memory store: a backlog from history, then a bounded queue of what happens next.
+//! Watches for the memory store. Each delivers a backlog from history, then live changes through a bounded
+//! queue.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -42,13 +43,13 @@ impl Watcher {
         (Self { watch, sender, slow }, Box::pin(stream))
     }
 
-    /// Sends what of `changes` concerns this watch; `false` when the watcher is gone or was cut off.
+    /// Sends the matching changes. Returns `false` if the watcher was dropped or canceled as slow.
     pub(super) fn publish(&self, revision: Revision, changes: &[Change]) -> bool {
         let matching = select(&self.watch, revision, changes);
         if !matching.is_empty() {
             return self.send(WatchMessage::Changes { revision, changes: matching });
         }
-        // Progress is a courtesy: it never pushes a watcher over its bound.
+        // Progress notifications are best effort and must never overflow the queue.
         if self.watch.progress && self.sender.capacity() > MEMORY_WATCH_MESSAGES_MAX / 2 {
             return self.send(WatchMessage::Progress { revision });
         }
@@ -67,7 +68,7 @@ impl Watcher {
     }
 }
 
-/// The changes of one revision that a watch asked for.
+/// Filters one revision's changes to those that match a watch.
 pub(super) fn select(watch: &Watch, revision: Revision, changes: &[Change]) -> Vec<Change> {
     if revision < watch.start {
         return Vec::new();

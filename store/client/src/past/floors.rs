@@ -8,23 +8,23 @@ use bytes::Bytes;
 use super::Oldest;
 use crate::{KeyRange, Revision};
 
-/// A floor for each group of keys. A group is named by a prefix, and a key belongs to the group with the longest prefix
-/// of it. There is always the group of the empty prefix. The floor of a key never goes down.
+/// The floor (oldest readable revision) of each key group. A key belongs to the group with the longest
+/// matching prefix, and the empty prefix always has a group. A key's floor never decreases.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Floors(BTreeMap<Bytes, i64>);
 
 impl Floors {
-    /// One floor for all keys.
+    /// Uses `floor` as the oldest readable revision for all keys.
     pub fn uniform(floor: i64) -> Self {
         Self(BTreeMap::from([(Bytes::new(), floor)]))
     }
 
-    /// The groups with their floors, in key order.
+    /// Returns each group's key prefix and oldest readable revision, in key order.
     pub fn groups(&self) -> impl ExactSizeIterator<Item = (&Bytes, i64)> {
         self.0.iter().map(|(prefix, floor)| (prefix, *floor))
     }
 
-    /// The group of a key, and its floor.
+    /// Returns the prefix and oldest readable revision of the group that contains `key`.
     pub fn group_of(&self, mut key: &[u8]) -> (&Bytes, i64) {
         loop {
             let mut before = self.0.range::<[u8], _>((Bound::Unbounded, Bound::Included(key)));
@@ -32,12 +32,13 @@ impl Floors {
             if key.starts_with(prefix) {
                 return (prefix, *floor);
             }
-            // A prefix of the key that sorts before this one is a prefix of both.
+            // This group's prefix does not match the key. An earlier group can match only if it is a prefix
+            // of both the key and this group's prefix, so continue the search with their common prefix.
             key = &key[..prefix.iter().zip(key).take_while(|(one, other)| one == other).count()];
         }
     }
 
-    /// Makes a prefix a group, unless it is one. Its keys keep the floors they have.
+    /// Creates a group for `prefix` if there is none, without changing any key's floor.
     pub fn split(&mut self, prefix: &[u8]) {
         let (group, floor) = self.group_of(prefix);
         if group.len() < prefix.len() {
@@ -45,42 +46,44 @@ impl Floors {
         }
     }
 
-    /// Raises the floor of each group to what `to` says for its prefix, unless it is higher.
+    /// Raises each group's floor to at least `to(prefix)`.
     pub fn raise(&mut self, to: impl Fn(&Bytes) -> i64) {
         self.0.iter_mut().for_each(|(prefix, floor)| *floor = to(prefix).max(*floor));
     }
 
-    /// The groups whose floor differs from that of the group around them, and the group of the empty prefix.
-    /// [Collected](FromIterator), they give each key the same floor.
+    /// Returns the root group and all groups whose floor (oldest readable revision) differs from their
+    /// parent's. [Collecting](FromIterator) these groups into a new `Floors` gives every key the same floor
+    /// as before.
     pub fn distinct(&self) -> impl Iterator<Item = (&Bytes, i64)> {
         self.groups().filter(|(prefix, floor)| {
             prefix.split_last().is_none_or(|(_, shorter)| self.group_of(shorter).1 != *floor)
         })
     }
 
-    /// Removes the groups that are not [distinct](Self::distinct). Every key keeps its floor.
+    /// Removes groups that are not [distinct](Self::distinct), without changing any key's oldest readable
+    /// revision.
     pub fn merge(&mut self) {
         *self = self.distinct().map(|(prefix, floor)| (prefix.clone(), floor)).collect();
     }
 
-    /// The lowest floor of all.
+    /// The lowest floor of any group.
     pub fn lowest(&self) -> i64 {
         self.0.values().copied().min().unwrap_or(0)
     }
 
-    /// The highest floor of all: from there on every key can be read.
+    /// The highest floor of any group, from which all keys are readable.
     pub fn highest(&self) -> i64 {
         self.0.values().copied().max().unwrap_or(0)
     }
 
-    /// The floors within a range.
+    /// Returns the highest and lowest floor within a key range.
     pub fn of_range(&self, keys: &KeyRange) -> Oldest {
         let start = match keys {
             KeyRange::Key(start) | KeyRange::Interval { start, .. } | KeyRange::From(start) => start,
         };
         let (around, floor) = self.group_of(start);
         let mut floors = vec![floor];
-        // A floor changes only where a group begins or ends.
+        // The oldest readable revision changes only at prefix boundaries.
         for prefix in self.0.keys().filter(|prefix| *prefix > start || around.starts_with(prefix)) {
             let end = match KeyRange::prefix(prefix.clone()) {
                 KeyRange::Interval { end, .. } => Some(end),

@@ -1,11 +1,11 @@
-//! How the `kv` commands name keys: one key, a range with an end, all keys with a prefix, or all keys from one on.
+//! Key selection flags for the `kv` commands: a single key, a range, a prefix, or all keys from a start key.
 
 use bytes::Bytes;
 use store_client::KeyRange;
 
 use crate::Error;
 
-/// Which keys a command is about.
+/// The keys that a command operates on.
 #[derive(Clone, Debug, clap::Args)]
 pub struct KeyFlags {
     /// The key, or the prefix with --prefix. A read with --prefix and no key returns all keys.
@@ -16,16 +16,17 @@ pub struct KeyFlags {
     /// All keys that begin with KEY.
     #[arg(long, conflicts_with = "from_key")]
     pub prefix: bool,
-    /// All keys from KEY on.
+    /// All keys greater than or equal to KEY.
     #[arg(long)]
     pub from_key: bool,
 }
 
 impl KeyFlags {
-    /// `key` and `range_end` of a request.
+    /// Returns the request's `key` and `range_end` fields.
     pub fn range(&self) -> Result<(Bytes, Bytes), Error> {
         let open = Bytes::from_static(&[0]);
-        // No key is empty, so the least possible key is one zero byte. As a range end, it means that there is no end.
+        // Keys are never empty, so the smallest key is a single zero byte. As a range end, that byte means
+        // unbounded.
         let first = |key: Bytes| if key.is_empty() { open.clone() } else { key };
         let key = self.key.clone().map(Bytes::from);
         match (key, &self.range_end) {
@@ -37,8 +38,8 @@ impl KeyFlags {
         }
     }
 
-    /// The same for a command that changes keys. Here `--prefix` without a key is refused, and all keys are named as
-    /// `'' --prefix`: otherwise a script whose variable is empty would change everything.
+    /// Like `range`, for mutating commands. Selecting all keys requires an explicit `'' --prefix`, so that an
+    /// unset shell variable cannot affect every key.
     pub fn range_to_change(&self) -> Result<(Bytes, Bytes), Error> {
         match self.key {
             None => Err(Error::Usage("name a key, or '' with --prefix for all of them".to_owned())),
@@ -47,8 +48,8 @@ impl KeyFlags {
     }
 }
 
-/// The range of all keys with a prefix. No key is empty, so all keys are those from one zero byte on, which as a
-/// range end means that there is no end.
+/// Returns the `key` and `range_end` for a prefix. A single zero byte is the smallest key, and as a range end
+/// it means unbounded.
 pub fn prefix_range(prefix: &str) -> (Bytes, Bytes) {
     let open = Bytes::from_static(&[0]);
     match KeyRange::prefix(Bytes::from(prefix.to_owned())) {

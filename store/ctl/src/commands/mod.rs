@@ -1,7 +1,7 @@
-//! The commands of etcdctl and etcdutl, and those for what etcd has not: old revisions, and backups.
+//! The etcdctl and etcdutl commands, plus Kontiki's history and backup commands.
 //!
-//! A command and its subcommands are one file. It declares the flags, turns them into requests of the etcd v3 API,
-//! and turns the answers into an [`Answer`](crate::output::Answer), which can be printed in every format.
+//! Each command group has one file, which declares the flags, builds etcd v3 requests, and converts the
+//! responses to an [`Output`](crate::output::Output) that can be printed in any format.
 
 mod alarm;
 mod auth;
@@ -37,7 +37,7 @@ use tokio::io::AsyncBufRead;
 use crate::Error;
 pub use global_flags::GlobalFlags;
 
-/// A command of a store.
+/// A store command.
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum Command {
     /// Read, write and watch keys; compare and restore earlier revisions
@@ -79,13 +79,14 @@ pub enum Command {
     Check(check::Command),
     /// Accepted for compatibility: this store needs no defragmentation
     Defrag(defrag::Defrag),
-    /// Downgrade an etcd cluster; members of Kontiki refuse
+    /// Downgrade an etcd cluster; not supported by Kontiki members
     #[command(subcommand)]
     Downgrade(downgrade::Command),
 }
 
 impl Command {
-    /// The file of a `snapshot save` that names no member. A program that knows of a member on this machine can ask that one.
+    /// Returns the output path if this is a `snapshot save` with the default endpoint, so that the caller can
+    /// use a local member instead.
     pub fn local_snapshot(&self) -> Option<&std::path::Path> {
         match self {
             Self::Snapshot(snapshot::Command::Save { connection, file, etcd: false, data_dir: None })
@@ -99,7 +100,7 @@ impl Command {
     }
 }
 
-/// What a program prints for `version`: its own, and that of the API, as `etcdctl version` does.
+/// Formats the binary and API versions like `etcdctl version`.
 pub fn version(program: &str, version: &str) -> String {
     format!("{program} version: {version}\nAPI version: {ETCD_CLUSTER_VERSION}\n")
 }

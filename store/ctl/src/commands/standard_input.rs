@@ -1,4 +1,4 @@
-//! Reads standard input without blocking the runtime, and without keeping the program from ending.
+//! Reads standard input without blocking the runtime or delaying process exit.
 
 use std::io::{self, Read};
 
@@ -9,18 +9,17 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::io::StreamReader;
 
-/// Bytes that are read at once: the capacity of a pipe on Linux.
+/// The read buffer size, which matches the Linux pipe capacity.
 const PIECE_BYTES: usize = 64 << 10;
 
-/// Opens standard input. Nothing is read from it before the command does, because most commands leave it to the
-/// script that runs them.
+/// Opens standard input lazily, so that commands that do not need it leave it unread for the calling script.
 pub fn open() -> impl AsyncBufRead + Send + Unpin {
     let pieces = futures::stream::once(async { ReceiverStream::new(start_reading()) }).flatten();
     StreamReader::new(Box::pin(pieces))
 }
 
-/// Reads in a thread of its own. A read from a terminal cannot be interrupted, so nothing waits for this thread: it
-/// ends with the input or with the process.
+/// Reads on a detached thread, because a terminal read cannot be interrupted. The thread ends at EOF or
+/// process exit.
 fn start_reading() -> mpsc::Receiver<io::Result<Bytes>> {
     let (pieces, queue) = mpsc::channel(1);
     std::thread::spawn(move || {

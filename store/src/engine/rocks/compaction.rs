@@ -1,8 +1,9 @@
-//! When RocksDB may compact tables: only where the disk has space for it.
+//! Allows RocksDB compactions only while there is enough disk space.
 //!
-//! A compaction writes new tables before it deletes the old ones. If it filled the disk, the next flush would fail,
-//! which ends the member. So there is none where there is no space for the new tables, less what was deleted from them.
-//! How much was deleted is remembered beside the tables, because a member may restart while its disk is short of space.
+//! A compaction writes new SST files before it deletes the old ones. If it filled the disk, the next flush
+//! would fail and stop the member. Compactions therefore run only if there is free space for the new files,
+//! estimated as the size of the current files minus their deleted entries. The size of the deleted entries is
+//! persisted, because a member may restart while disk space is low.
 
 use std::fs;
 use std::io::{self, Write};
@@ -10,25 +11,26 @@ use std::path::Path;
 
 use crate::limits;
 
-/// Name of the file with that number, beside the tables of a database.
+/// The file in the database directory that stores the deleted size.
 pub(super) const FILE: &str = "removed";
 
-/// Whether compactions run, and what that is decided by.
+/// The state that determines whether compactions may run.
 #[derive(Debug, Default)]
 pub(super) struct Compactions {
-    /// None begins: there is no space, or they are postponed.
+    /// Whether compactions are disabled, either for lack of space or because they are postponed.
     pub(super) off: bool,
-    /// None begins before [`Engine::resume_compactions`](crate::engine::Engine::resume_compactions).
+    /// Whether compactions are postponed until
+    /// [`Engine::resume_compactions`](crate::engine::Engine::resume_compactions).
     pub(super) postponed: bool,
-    /// Bytes of the tables when the disk was last checked.
+    /// Total table size in bytes at the last disk check.
     pub(super) tables: u64,
-    /// How many of them are of deleted entries, so that compactions free them.
+    /// Table bytes that belong to deleted entries, which compactions can reclaim.
     pub(super) deleted: u64,
 }
 
 impl Compactions {
-    /// Takes in the free bytes of the disk, the bytes of the tables, and how many of them were deleted since the last
-    /// call; returns whether there is space for compactions.
+    /// Updates the state from the free disk space, the table size and the amount deleted since the last call,
+    /// all in bytes. Returns whether there is space for compactions.
     pub(super) fn update(&mut self, free: u64, tables: u64, deleted: u64) -> bool {
         let freed = self.tables.saturating_sub(tables);
         self.deleted = self.deleted.saturating_sub(freed).saturating_add(deleted);
@@ -36,23 +38,21 @@ impl Compactions {
         free >= self.free_bytes_needed(tables)
     }
 
-    /// Free bytes of disk that compactions of tables with so many bytes need: for the new tables, and for a flush
-    /// meanwhile.
+    /// Returns the free space needed to compact `tables` bytes: the new tables plus a concurrent flush.
     pub(super) fn free_bytes_needed(&self, tables: u64) -> u64 {
         let new_tables = tables.saturating_sub(self.deleted).min(limits::ENGINE_COMPACTION_BYTES_MAX);
         new_tables + limits::ENGINE_FLUSH_FREE_BYTES_MIN
     }
 }
 
-/// Writes down what was deleted. Always the same number of bytes, and in place: on a full disk there may be no space
-/// for another file.
+/// Persists the size of the deleted entries and the total size of the SST files. Overwrites a fixed-length
+/// record in place, because a full disk may have no space for a new file.
 pub(super) fn save(database: &Path, Compactions { deleted, tables, .. }: &Compactions) -> io::Result<()> {
     let mut file = fs::File::options().write(true).create(true).truncate(false).open(database.join(FILE))?;
     write!(file, "{deleted:020} {tables:020}")
 }
 
-/// Reads what [`save`] wrote. Without that, nothing counts as deleted, and there may be fewer compactions than there
-/// could be.
+/// Loads the state written by [`save`]. If it is missing, conservatively assumes that nothing was deleted.
 pub(super) fn load(database: &Path) -> Compactions {
     let read = fs::read_to_string(database.join(FILE)).ok();
     let known = read.as_deref().and_then(|text| text.split_once(' '));

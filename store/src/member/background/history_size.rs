@@ -1,8 +1,9 @@
 //! Bounds history in bytes, so that a fast writer cannot fill the disk within the history window.
 //!
-//! Only compacted revisions can be removed. A member therefore compacts early once the writes since the last compaction
-//! reach the budget. That erases nothing by itself: [retention](crate::mvcc::retention) decides whose changes go. Every
-//! member does this for its own disk, and the compaction is an ordinary command (invariant S5).
+//! Only compacted revisions can be removed, so a member compacts early once the bytes written since the last
+//! compaction reach the budget. Compaction alone erases nothing: [retention](crate::mvcc::retention) decides
+//! which changes to remove. Every member monitors its own disk and proposes the compaction as an ordinary
+//! command (invariant S5).
 
 use super::super::Handle;
 use super::{compaction::compact, ticks};
@@ -12,8 +13,8 @@ use crate::limits::{
     RETENTION_DISK_FREE_PERCENT, RETENTION_SPARE_DIVISOR,
 };
 
-/// Compacts each time half of the budget was written, up to the previous such point. The other half remains for watches
-/// that lag behind.
+/// Marks the current revision each time half of the history budget has been written, and compacts up to the
+/// previous mark. The changes between the two marks remain available to lagging watches.
 pub async fn compact_by_size(member: Handle) -> Result<(), Error> {
     let position = || {
         let metrics = member.machine().metrics();
@@ -34,14 +35,15 @@ pub async fn compact_by_size(member: Handle) -> Result<(), Error> {
     }
 }
 
-/// Bytes that the window may take on this member now. Compacted changes may take the same again.
+/// Returns this member's current byte budget for the history window. Changes retained after compaction have a
+/// separate budget of the same size.
 pub(super) fn budget(member: &Handle) -> u64 {
     let space = &member.shared.disk_space;
     let allowed = space.spare_bytes().map_or(u64::MAX, |spare| disk_budget(spare, space.total_bytes()));
     member.options().history_retention.bytes_max.min(allowed)
 }
 
-/// The budget on a disk of `total` bytes that takes `spare` more before puts are refused.
+/// Returns the budget for a disk of `total` bytes with `spare` bytes left before puts are rejected.
 fn disk_budget(spare: u64, total: u64) -> u64 {
     let unreserved = spare.saturating_sub(total / 100 * RETENTION_DISK_FREE_PERCENT);
     (unreserved / RETENTION_SPARE_DIVISOR).max(spare / RETENTION_CROWDED_DIVISOR).max(RETENTION_BYTES_MIN)

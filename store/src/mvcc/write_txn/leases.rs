@@ -1,4 +1,4 @@
-//! Leases, and the keys that are attached to them and deleted when they end.
+//! Leases and their attached keys, which are deleted when the lease expires or is revoked.
 
 use std::ops::ControlFlow;
 
@@ -11,7 +11,7 @@ use crate::mvcc::layout::{self, LeaseRecord};
 use crate::mvcc::{Error, Failure};
 
 impl WriteTxn<'_> {
-    /// What is recorded of a lease, if it exists.
+    /// Returns a lease's record, if it exists.
     pub fn lease(&self, id: LeaseId) -> Result<Option<LeaseRecord>, Error> {
         let key = layout::lease_key(id.0);
         let record = match self.overlay.get(&key) {
@@ -26,15 +26,15 @@ impl WriteTxn<'_> {
         self.overlay.put(layout::lease_key(id.0).freeze(), record.encode());
     }
 
-    /// Deletes the keys attached to a lease, as many as one command may, and then the lease. Returns whether the lease
-    /// is deleted, or another command has to go on.
+    /// Deletes a lease's keys, up to the per-command limit, and then the lease. Returns `false` if keys
+    /// remain and another command must continue.
     pub fn end_lease(&mut self, id: LeaseId) -> Result<bool, Error> {
         let keys_max = CHANGES_PER_TXN_MAX.saturating_sub(self.changes.len());
         let bytes_max = DELETED_KEY_BYTES_PER_TXN_MAX.saturating_sub(self.usage.deleted);
         let (keys, is_all) = self.first_attached(id, keys_max, bytes_max)?;
         self.usage.deleted += keys.iter().map(Bytes::len).sum::<usize>();
         for key in keys {
-            // The same command may have deleted it before.
+            // The same command may have already deleted the key.
             if let Some(before) = self.current(&key, false)? {
                 self.delete(&before);
             }
@@ -50,8 +50,8 @@ impl WriteTxn<'_> {
         Ok(self.first_attached(id, usize::MAX, usize::MAX)?.0)
     }
 
-    /// Calls `check` with each key attached to a lease until it refuses one. There may be millions, so they are not
-    /// collected.
+    /// Calls `check` for each key attached to a lease, stopping at the first denial. There may be millions,
+    /// so they are not collected.
     pub fn check_attached(
         &self,
         id: LeaseId,
@@ -65,7 +65,7 @@ impl WriteTxn<'_> {
         Ok(checked?)
     }
 
-    /// The first keys attached to a lease, as many as fit, and whether those are all.
+    /// Returns a lease's first attached keys up to the limits, and whether the list is complete.
     fn first_attached(
         &self,
         id: LeaseId,
@@ -84,7 +84,7 @@ impl WriteTxn<'_> {
         Ok((keys, is_all))
     }
 
-    /// Visits the keys attached to a lease in key order; returns whether it came to the last.
+    /// Visits a lease's attached keys in order. Returns whether all were visited.
     fn visit_attached(
         &self,
         id: LeaseId,

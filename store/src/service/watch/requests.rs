@@ -1,4 +1,4 @@
-//! Reads the requests that a client sends on a watch stream, and checks whether it may watch the keys.
+//! Reads and authorizes client requests on a watch stream.
 
 use bytes::Bytes;
 use proto::etcd::etcdserverpb as pb;
@@ -16,44 +16,44 @@ pub struct RequestReader {
     pub credentials: Credentials,
 }
 
-/// What has arrived.
+/// The result of reading from the request stream.
 pub enum Received {
     /// A request. More may follow.
     Request(Box<RequestReader>, StreamRequest),
     /// The client has closed its half of the stream.
     Closed,
-    /// The connection broke.
+    /// The connection failed.
     Broken,
 }
 
-/// A request.
+/// A request on a watch stream.
 pub enum StreamRequest {
     Create(Box<pb::WatchCreateRequest>, Result<Admitted, Refused>),
     Cancel(i64),
     Progress,
-    /// Empty, or of a kind that is not known.
+    /// An empty or unknown request.
     Nothing,
 }
 
-/// A watch that the client may have.
+/// An authorized watch and its subscription.
 pub struct Admitted {
     pub caller: Caller,
     pub subscription: Subscription,
 }
 
-/// A watch that the client may not have.
+/// The reason that a watch request was rejected.
 pub enum Refused {
-    /// The watch is not created, for this reason.
+    /// The watch was rejected for the given reason.
     NotCreated(String),
-    /// The watch is created and cancelled at once, for example because its revision is compacted.
+    /// The watch is created and immediately canceled, for example because its revision is compacted.
     Cancelled(Error),
-    /// This member cannot tell whether the client may have the watch. The stream ends, so that the client tries another
-    /// member.
+    /// This member cannot authenticate the client right now. The stream fails so that the client tries
+    /// another member.
     Unavailable(Status),
 }
 
 impl RequestReader {
-    /// Waits for the next request, and until it is known whether the client may have the watch.
+    /// Receives the next request and, if it creates a watch, authorizes it.
     pub async fn next(mut self: Box<Self>) -> Received {
         use pb::watch_request::RequestUnion;
         let request = match self.requests.message().await {
@@ -95,7 +95,7 @@ impl RequestReader {
 }
 
 fn watched_keys(key: Bytes, range_end: Bytes) -> Result<KeyRange, &'static str> {
-    // An empty key means the first one.
+    // An empty key means the smallest possible key.
     let key = if key.is_empty() { Bytes::from_static(&[0]) } else { key };
     match convert::keys(key, range_end) {
         KeyRange::Interval { start, end } if start >= end => Err("mvcc: watcher range is empty"),

@@ -1,4 +1,5 @@
-//! The gRPC server of the Watch service. The one that tonic generates would encode each event again for each watch.
+//! A hand-written gRPC server for the Watch service. tonic's generated server would re-encode each event for
+//! every watch.
 
 use std::convert::Infallible;
 use std::future::ready;
@@ -18,7 +19,7 @@ use super::responses::EncodedResponse;
 
 const PATH: &str = "/etcdserverpb.Watch/Watch";
 
-/// The server.
+/// The Watch gRPC server.
 #[derive(Clone)]
 pub struct Watches {
     api: Api,
@@ -26,7 +27,7 @@ pub struct Watches {
 }
 
 impl Watches {
-    /// Serves an API. A request may have this many bytes.
+    /// Creates a server with the given request size limit.
     pub fn new(api: &Api, request_bytes_max: usize) -> Self {
         Self { api: api.clone(), request_bytes_max }
     }

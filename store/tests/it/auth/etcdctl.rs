@@ -1,4 +1,4 @@
-//! etcdctl as Debian has it drives users and roles, where it is installed.
+//! Manages users and roles with Debian's etcdctl, if it is installed.
 
 use std::process::Command;
 
@@ -9,7 +9,7 @@ struct Etcdctl {
 }
 
 impl Etcdctl {
-    /// What it prints, or what it complains about.
+    /// Runs etcdctl and returns its stdout, or its stderr on failure.
     async fn run(&self, user: &str, line: &str) -> Result<String, String> {
         let mut command = Command::new("etcdctl");
         command.env("ETCDCTL_API", "3").args(["--endpoints", &self.endpoint]);
@@ -44,7 +44,7 @@ async fn etcdctl_manages_users_and_roles() {
     let root = "root:secret";
     ctl.says("", "user add root:secret", "User root created\n").await;
     ctl.complains("", "user add root:secret", "etcdserver: user name already exists").await;
-    // It makes the role by itself.
+    // etcdctl creates the root role automatically.
     ctl.says("", "auth enable", "Authentication Enabled\n").await;
     ctl.complains("", "get a", "etcdserver: user name is empty").await;
     ctl.complains("root:wrong", "get a", "etcdserver: authentication failed, invalid user ID or password")

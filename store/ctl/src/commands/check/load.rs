@@ -1,24 +1,24 @@
-//! The loads of `check`, as etcdctl defines them.
+//! The `check` workloads, as defined by etcdctl.
 
-/// A load.
+/// A workload size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Load {
-    /// Of a small cluster.
+    /// Small cluster.
     #[value(name = "s", alias = "small")]
     Small,
-    /// Of a medium one.
+    /// Medium cluster.
     #[value(name = "m", alias = "medium")]
     Medium,
-    /// Of a large one.
+    /// Large cluster.
     #[value(name = "l", alias = "large")]
     Large,
-    /// Of the largest.
+    /// Extra-large cluster.
     #[value(name = "xl", alias = "xLarge")]
     XLarge,
 }
 
 impl Load {
-    /// Clients that write at once, each on a connection of its own.
+    /// The number of concurrent clients, each with its own connection.
     pub fn clients(self) -> usize {
         match self {
             Self::Small => 50,
@@ -28,7 +28,7 @@ impl Load {
         }
     }
 
-    /// Writes in a second, for `check perf`.
+    /// The target write rate for `check perf`.
     pub fn writes_per_second(self) -> u32 {
         match self {
             Self::Small => 150,
@@ -38,7 +38,7 @@ impl Load {
         }
     }
 
-    /// Keys in the end, for `check datascale`.
+    /// The number of keys that `check datascale` writes.
     pub fn keys(self) -> usize {
         match self {
             Self::Small => 10_000,
