@@ -1,8 +1,8 @@
-//! Programs that measure Kontiki, so that every figure we publish can be had again by anyone.
+//! Benchmarks that make every published Kontiki measurement reproducible.
 //!
-//! They are not timed tests: nothing fails because it was slow. Each program starts what it measures as real
-//! processes in a directory of its own, prints what it ran against and a table, and takes everything down again. It
-//! ends by itself: every wait has a bound in [`limits`], and the whole has a deadline.
+//! A slow result is never a failure. Each benchmark starts real processes in its own directory, prints the
+//! environment and a result table, and cleans up. Every wait has a timeout in [`limits`], and each run has an
+//! overall deadline.
 //!
 //! ```text
 //!                    start  pod  failover  api  store        one module each; also fixture, scheduler, net, overhead and scale
@@ -11,16 +11,18 @@
 //!                    |     |      |   servers (kontiki server; upstream's components on etcd)
 //!                      \     |      |       |     |
 //!                       wire: one lean HTTP/2 client; grpc: frames on top of it
-//!                       load: closed-loop clients      samples, figures, table: what is printed
+//!                       load: closed-loop clients      samples, figures, table: output
 //! ```
 //!
-//! Rules that all of them keep:
+//! All benchmarks follow these rules:
 //!
-//! 1. The primary figure is CPU of the server per operation ([`process::cpu`]); operations per second depend on the
-//!    generator and are printed beside it.
-//! 2. The generator runs in one thread on core 1 and the servers on core 0, when there are two cores and `taskset`.
-//! 3. A peer runs the same requests from the same generator, in turns with us, or its absence is said.
-//! 4. A figure taken on a busy machine is marked as such ([`machine`]).
+//! 1. The primary metric is server CPU time per operation ([`process::cpu`]). Throughput is also printed, but
+//!    depends on the load generator.
+//! 2. If there are two cores and `taskset`, the single-threaded load generator runs on core 1 and the servers
+//!    on core 0.
+//! 3. A peer (the implementation that Kontiki is compared with) gets the same requests from the same
+//!    generator, in alternating rounds. A missing peer is reported.
+//! 4. Results from a busy machine are flagged ([`machine`]).
 
 pub mod api;
 pub mod cluster;

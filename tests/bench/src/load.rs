@@ -1,4 +1,4 @@
-//! Closed-loop clients: each starts its next operation when the last is done; and what the operations cost.
+//! A closed-loop load generator: each client starts its next operation when the previous one completes.
 
 use std::{
     cell::Cell,
@@ -9,25 +9,25 @@ use futures::future::try_join_all;
 
 use crate::{process, samples::Samples};
 
-/// When the clients stop.
+/// The stop condition of a run.
 #[derive(Clone, Copy, Debug)]
 pub enum Until {
-    /// After this long.
+    /// Stop after this duration.
     Elapsed(Duration),
-    /// After this many operations of all together.
+    /// Stop after this many operations across all clients.
     Count(u64),
 }
 
-/// What was measured.
+/// The measurements of a run.
 #[derive(Clone, Debug)]
 pub struct Load {
-    /// How long each operation took, as its client saw it.
+    /// The client-side latency of each operation.
     pub latencies: Samples,
-    /// From the first start to the last end.
+    /// The wall-clock duration of the run.
     pub elapsed: Duration,
-    /// CPU time of the servers meanwhile.
+    /// CPU time used by the servers.
     pub server_cpu: Duration,
-    /// CPU time of this process meanwhile.
+    /// CPU time used by the load generator.
     pub generator_cpu: Duration,
 }
 
@@ -37,12 +37,12 @@ impl Load {
         self.latencies.len() as f64 / self.elapsed.as_secs_f64()
     }
 
-    /// Microseconds of the servers' CPU per operation; NaN when too little was used to tell.
+    /// Server CPU time per operation in microseconds, or NaN if the total is too small to measure.
     pub fn server_us(&self) -> f64 {
         self.per_operation_us(self.server_cpu)
     }
 
-    /// Microseconds of the generator's CPU per operation; NaN when too little was used to tell.
+    /// Generator CPU time per operation in microseconds, or NaN if the total is too small to measure.
     pub fn generator_us(&self) -> f64 {
         self.per_operation_us(self.generator_cpu)
     }
@@ -55,8 +55,8 @@ impl Load {
     }
 }
 
-/// Runs clients until they are done. `operation(client, number)` gets the number of its client and its own; the first
-/// failure ends the run.
+/// Runs `clients` clients until the stop condition or the first error. `operation` receives the client's
+/// index and the operation's sequence number.
 pub async fn run<F, O>(servers: &[u32], clients: usize, until: Until, operation: F) -> anyhow::Result<Load>
 where
     F: Fn(usize, u64) -> O,

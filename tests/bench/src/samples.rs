@@ -1,4 +1,4 @@
-//! Durations of the same thing, and what is said of them.
+//! Latency samples and their statistics.
 
 use std::time::Duration;
 
@@ -9,27 +9,27 @@ use crate::table::Table;
 pub struct Samples(Vec<Duration>);
 
 impl Samples {
-    /// Adds one.
+    /// Adds a sample.
     pub fn push(&mut self, sample: Duration) {
         self.0.push(sample);
     }
 
-    /// Adds those of another.
+    /// Appends all samples of `other`.
     pub fn extend(&mut self, other: Self) {
         self.0.extend(other.0);
     }
 
-    /// How many there are.
+    /// Returns the number of samples.
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether there are none.
+    /// Whether there are no samples.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// The sample below which this part of all lies (0 to 1), by nearest rank; zero of nothing.
+    /// Returns the nearest-rank quantile for `part` (0 to 1), or zero if there are no samples.
     pub fn quantile(&self, part: f64) -> Duration {
         let mut sorted = self.0.clone();
         sorted.sort_unstable();
@@ -48,12 +48,12 @@ pub fn table<'a>(heading: &str, rows: impl IntoIterator<Item = (&'a str, &'a Sam
     table
 }
 
-/// Milliseconds with as many decimals as mean something.
+/// Formats a duration in milliseconds with about three significant digits.
 pub fn millis(duration: Duration) -> String {
     number(duration.as_secs_f64() * 1e3)
 }
 
-/// A number with about three digits that mean something; a dash for NaN.
+/// Formats a number with about three significant digits, or a dash for NaN.
 pub fn number(value: f64) -> String {
     match value.abs() {
         unknown if unknown.is_nan() => "-".to_owned(),
@@ -64,7 +64,7 @@ pub fn number(value: f64) -> String {
     }
 }
 
-/// The middle of some numbers; the mean of both when there are two; NaN of nothing.
+/// Returns the median, or NaN if `values` is empty.
 pub fn median(values: &[f64]) -> f64 {
     let mut sorted = values.to_vec();
     sorted.sort_unstable_by(f64::total_cmp);

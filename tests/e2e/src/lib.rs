@@ -1,6 +1,7 @@
-//! End-to-end tests: real processes, real clients and real faults, in one test binary with a module for each area.
+//! End-to-end tests: real processes, real clients and real faults, in one test binary with a module for each
+//! area.
 //!
-//! The public modules also make up `kontiki-stress`, which runs them with random seeds for as long as it is asked to.
+//! The public modules also make up `kontiki-stress`, which runs them for longer with random seeds.
 //! `.config/nextest.toml` assigns each test to a tier.
 
 pub mod cluster_faults;
@@ -37,7 +38,8 @@ mod thin_binaries;
 #[cfg(test)]
 mod volume_backups;
 
-/// A path relative to `tests/e2e`. It is resolved at run time, because clones may share a build.
+/// Resolves a path relative to `tests/e2e`. This happens at run time, because several checkouts may share
+/// build artifacts.
 #[cfg(test)]
 fn source(path: &str) -> std::path::PathBuf {
     std::path::Path::new(&std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(|| ".".into())).join(path)

@@ -1,4 +1,4 @@
-//! Quick checks of the book's disaster recovery page. `machines/recovery.sh` executes it.
+//! Quick checks of the disaster recovery documentation. `machines/recovery.sh` runs the documented commands.
 
 use std::{fs, process::Command};
 

@@ -1,4 +1,4 @@
-//! Stories that are written in shell or JavaScript.
+//! Runs the end-to-end tests that are written in shell or JavaScript.
 
 use std::{env, process::Command};
 
@@ -11,7 +11,8 @@ use harness::{
 
 use crate::source;
 
-/// The book's commands are shell, so the story is too. It creates its own namespaces after downloading Debian.
+/// This test is a shell script, so that it runs commands the way the documentation shows them. The script
+/// downloads Debian and then creates its own Linux namespaces.
 #[test]
 fn a_cluster_is_installed_upgraded_repaired_restored_and_removed() -> anyhow::Result<()> {
     if missing(&[Root, Kubectl, Program("mmdebstrap"), Program("weed")]) {
@@ -60,7 +61,7 @@ fn pods_run_as_on_a_kubelet_with_containerd_and_runc() -> anyhow::Result<()> {
     run(&mut Command::new(source("differential/run.py")))
 }
 
-/// The directory in the variable `SHOTS` gets a screenshot of every view.
+/// Saves a screenshot of every view to the directory named by `SHOTS`.
 #[test]
 fn the_console_passes_its_checks_and_its_story_in_a_browser() -> anyhow::Result<()> {
     if missing(&[Root, Kubectl, Program("chromium"), Program("node"), Program("npm")]) {
@@ -74,7 +75,7 @@ fn the_console_passes_its_checks_and_its_story_in_a_browser() -> anyhow::Result<
         run(Command::new("npm").args(["run", "--silent", script]).current_dir(&web))?;
     }
     isolate()?;
-    // `make` embeds the pages; a binary that Cargo built alone serves them from a directory.
+    // `make` embeds the console pages in the binary. A plain Cargo build serves them from a directory.
     let pages = env::var_os("KONTIKI_CONSOLE_FILES").is_none().then_some(("KONTIKI_CONSOLE_DIR", &pages));
     let image = build_hello(cluster.binary(), cluster.dir(), 1)?;
     run(cluster.command(&["up", "--servers", "3", "--agents", "2"]).arg("--image").arg(image).envs(pages))?;
@@ -106,7 +107,8 @@ fn logs_are_forwarded_to_an_otlp_collector_and_to_opensearch() -> anyhow::Result
         .env("JAVA_HOME", format!("{prefix}/lib/jvm")))
 }
 
-/// Runs a command that finds the binary under test and the test tools. Its output is not buffered, so that it survives a timeout.
+/// Runs a command with the binary under test and the test tools in its environment. Output is not buffered,
+/// so it is not lost on a timeout.
 fn run(command: &mut Command) -> anyhow::Result<()> {
     let lists: Vec<_> = ["PATH", "KONTIKI_PEERS"].into_iter().filter_map(env::var_os).collect();
     let path = env::join_paths(lists.iter().flat_map(env::split_paths))?;

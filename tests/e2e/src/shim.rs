@@ -1,4 +1,4 @@
-//! A preloaded library that makes the disk and the clock of a process misbehave: see `shim.c`.
+//! An `LD_PRELOAD` library that injects disk and clock faults into a process. See `shim.c`.
 
 use std::{
     path::{Path, PathBuf},

@@ -1,4 +1,4 @@
-//! `kontiki envtest` and `kontiki up --ephemeral`, driven as test runners in other languages drive them.
+//! Tests `kontiki envtest` and `kontiki up --ephemeral` the way test runners in other languages invoke them.
 
 use std::{
     fs,
@@ -42,7 +42,8 @@ fn listens(port: u16) -> bool {
     TcpStream::connect((Ipv4Addr::LOCALHOST, port)).is_ok()
 }
 
-/// Without the ServiceAccount admission plugin a pod needs no account, and without controllers and scheduler nothing takes a Lease.
+/// Checks that the ServiceAccount admission plugin, the controllers and the scheduler are disabled: a pod
+/// needs no service account, and no component acquires a Lease.
 fn check_is_bare(dir: &Path) -> anyhow::Result<()> {
     kubectl(dir, r#"run web --image=nginx --overrides={"spec":{"serviceAccountName":"absent"}}"#)?;
     let leases = kubectl(dir, "get leases -A -o name")?;

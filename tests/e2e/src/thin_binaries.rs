@@ -26,7 +26,7 @@ fn the_thin_binaries_run_a_deployment() -> anyhow::Result<()> {
     bridge.add(NODE, 1)?;
     let dir = tempfile::Builder::new().prefix("kontiki-test-").tempdir()?;
     let mut roles = Roles { pki: Pki::open(&dir.path().join("pki"))?, dir, processes: Vec::new() };
-    // No process waits for the previous one: each must retry until its server is there.
+    // Start the processes in reverse dependency order. Each must retry until its server is up.
     roles.start_node()?;
     roles.start_control_plane()?;
     roles.start_store()?;

@@ -4,7 +4,8 @@ use anyhow::{Result, ensure};
 use harness::{Cluster, Need, missing, process::output, wait_for};
 use serde_json::{Value, json};
 
-/// Counts in two files, of which `b` is never ahead or more than one line behind. Its last write follows SIGTERM.
+/// Appends lines to the files `a` and `b`, so that `b` is never ahead of `a` and at most one line behind.
+/// Performs a final write on SIGTERM.
 const WRITER: &str = "trap 'echo stopped >>log; exit' TERM; while :; do echo >>a; echo >>b; sleep 0.05; done";
 
 #[test]
@@ -43,7 +44,8 @@ fn a_volume_is_backed_up_cloned_moved_and_recovered() -> Result<()> {
     })?;
     assert_eq!(exec("db-0", "cat log; echo unsaved >>log")?, "pre post stopped");
 
-    // The pod keeps writing, as on a partitioned machine. The patch saves waiting for the node's Lease to expire.
+    // The pod keeps writing, as on a partitioned machine. Patch the node status to avoid waiting for its
+    // Lease to expire.
     cluster.kill(&second)?;
     let status = json!({"status": {"conditions": [{"type": "Ready", "status": "Unknown"}]}}).to_string();
     cluster.kubectl(&["patch", "node", &second, "--subresource=status", "-p", &status])?;

@@ -7,7 +7,7 @@ use kontiki::{
     serde_json::Value,
 };
 
-/// Refuses a Backup that has no label `owner`.
+/// Rejects a Backup without an `owner` label.
 pub struct RequireOwner;
 
 #[async_trait]

@@ -1,13 +1,13 @@
-//! Our own kind.
+//! The `Backup` custom resource.
 
 use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// The label of a node that has a disk, and of the pods that need that disk.
+/// The label set on a node that has a disk and on the pods that need that disk.
 pub const DISK: &str = "example.com/disk";
 
-/// Asks for a copy of a disk.
+/// Requests a backup of a disk.
 #[derive(CustomResource, Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[kube(group = "example.com", version = "v1", kind = "Backup", namespaced, status = "BackupStatus")]
 pub struct BackupSpec {
@@ -15,10 +15,10 @@ pub struct BackupSpec {
     pub disk: String,
 }
 
-/// What the controller has done.
+/// The status that the controller reports.
 #[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct BackupStatus {
-    /// The server whose controller started the pod that makes the copy.
+    /// The server whose controller started the backup pod.
     pub started_by: String,
 }

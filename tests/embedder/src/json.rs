@@ -10,7 +10,7 @@ const JSON: &str = "application/json";
 const APPLY: &str = "application/apply-patch+yaml";
 const GAUGES: &str = "/apis/example.com/v1/namespaces/default/gauges";
 
-/// A kind with a fraction, and with list keys that are not in alphabetical order.
+/// Returns a CRD with a floating-point field and with list map keys that are not in alphabetical order.
 pub fn definition() -> Value {
     let spec = json!({"type": "object", "properties": {
         "ratio": {"type": "number", "maximum": 2.5},

@@ -1,4 +1,4 @@
-//! Checks that the library leaves process-wide choices to this binary.
+//! Checks that the library leaves process-wide settings to the embedding binary.
 
 use std::{alloc::System, collections::BTreeMap, sync::Mutex};
 
@@ -21,10 +21,11 @@ use crate::Result;
 #[global_allocator]
 static ALLOCATOR: System = System;
 
-/// These log outside openraft's tasks, where Kontiki does not filter: when a server is dropped, and when a replication stream ends.
+/// Log targets that escape Kontiki's filter because they log outside openraft's tasks: when a server is
+/// dropped and when a replication stream ends.
 const UNFILTERED: [&str; 2] = ["openraft::core::tick", "openraft::replication::stream_state"];
 
-/// The number of events of each target at the levels `INFO` and `WARN`.
+/// The number of `INFO` and `WARN` events per log target.
 static TARGETS: Mutex<BTreeMap<&str, usize>> = Mutex::new(BTreeMap::new());
 
 struct RecordTargets;
@@ -57,7 +58,7 @@ pub fn trace_events_are_compiled() -> Result {
     Ok(())
 }
 
-/// Using the default provider also installs it.
+/// Checks that the library never uses the default rustls provider, which would install it process-wide.
 pub fn no_rustls_provider_is_installed() -> Result {
     assert!(rustls::crypto::CryptoProvider::get_default().is_none());
     Ok(())

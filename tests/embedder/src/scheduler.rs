@@ -1,4 +1,4 @@
-//! A scheduler plugin. It runs beside the built-in ones, in the scheduler of the server.
+//! A scheduler plugin that runs alongside the built-in plugins.
 
 use kontiki::{
     k8s_openapi::api::core::v1::{Node, Pod},
@@ -8,7 +8,7 @@ use kube::ResourceExt as _;
 
 use crate::backup::DISK;
 
-/// Keeps a pod that needs a disk on the node that has it.
+/// Schedules a pod only on the node that has the disk it needs.
 pub struct NearData;
 
 impl SchedulerPlugin for NearData {

@@ -1,4 +1,5 @@
-//! Images and backups: what a restore reads, what a peer sends, what stands in a directory of backups.
+//! Fuzz targets for state images and backups, as read by a restore, sent by a peer or found in a backup
+//! directory.
 
 use std::sync::Arc;
 
@@ -8,18 +9,18 @@ use store::machine::Machine;
 
 use crate::machine;
 
-/// The image of a state that somebody meant.
+/// Returns images of a valid state.
 pub fn image_seeds() -> Vec<Vec<u8>> {
     store::fuzzing::image_seeds(&state())
 }
 
-/// A manifest of a backup.
+/// Parses the input as a backup manifest.
 pub fn manifest(bytes: &[u8]) {
     let directory = tempfile::tempdir().expect("there is a place for temporary files");
     store::fuzzing::manifest(bytes, directory.path());
 }
 
-/// The files of an image that a peer has sent, taken in by the engine and opened as the state: it may refuse, and must say so.
+/// Imports the input as an engine image from a peer and opens it. Invalid input must return an error.
 pub fn engine_image(bytes: &[u8]) {
     let directory = tempfile::tempdir().expect("there is a place for temporary files");
     let image = directory.path().join("image");
@@ -34,7 +35,7 @@ pub fn engine_image(bytes: &[u8]) {
     drop(Machine::open(Arc::new(engine)));
 }
 
-/// The image of the same state, as the engine writes it.
+/// Returns the engine's image of a valid state.
 pub fn engine_image_seeds() -> Vec<Vec<u8>> {
     let directory = tempfile::tempdir().expect("there is a place for temporary files");
     let image = directory.path().join("image");

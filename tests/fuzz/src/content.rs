@@ -1,7 +1,7 @@
-//! A state that holds anything, as after damage that no checksum found: opening and reading it may fail, and must say so.
+//! Arbitrary state contents, as after corruption that checksums missed. Opening and reading them may return
+//! errors, but must not panic.
 //!
-//! An input is a list of records: a byte with the length of the key, the key, a byte with the length of the value, the
-//! value.
+//! An input is a sequence of records. Each record is a key and a value, both prefixed with a one-byte length.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ fn split<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
     Some(piece)
 }
 
-/// Opens a machine on the records and reads everything there is.
+/// Opens a state machine on the records and reads all its data.
 pub fn run(mut bytes: &[u8]) {
     let mut batch = Batch::default();
     while let Some((key, value)) = split(&mut bytes).zip(split(&mut bytes)) {
@@ -49,7 +49,7 @@ pub fn run(mut bytes: &[u8]) {
     }
 }
 
-/// What a machine wrote after some commands.
+/// Returns dumps of a state machine after valid commands.
 pub fn seeds() -> Vec<Vec<u8>> {
     let engine = Arc::new(MemoryEngine::new());
     let machine = Machine::open(engine.clone()).expect("an empty engine opens");

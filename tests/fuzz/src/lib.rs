@@ -1,20 +1,20 @@
-//! Every decoder of bytes from the network or the disk, fed with bytes that nobody meant.
+//! Fuzz targets for every decoder of network or disk data.
 //!
-//! A target is a row of [`TARGETS`]: a function that takes any bytes and must return, without a panic and within bounds
-//! of time and memory, and seeds, which are bytes that somebody did mean. Two engines drive the same rows:
+//! Each entry in [`TARGETS`] has valid seed inputs, and a function that must handle arbitrary bytes without
+//! panicking and in bounded time and memory. Two engines run the same targets:
 //!
 //! | engine | finds | run by |
 //! |---|---|---|
-//! | `test_support::fuzz`: seeded mutations of the seeds and of `corpus/TARGET/*`, the same each time | what was broken since | `make test` |
-//! | libFuzzer, guided by coverage | what nobody thought of | `cargo xtask fuzz` |
+//! | `test_support::fuzz`: deterministic mutations of the seeds and of `corpus/TARGET/*` | regressions | `make test` |
+//! | libFuzzer, guided by coverage | new bugs | `cargo xtask fuzz` |
 //!
-//! Whatever libFuzzer finds goes into `corpus/TARGET/`, and from then on into `make test`.
+//! Failing inputs from libFuzzer are saved in `corpus/TARGET/`, where `make test` replays them.
 //!
-//! What is checked beyond the absence of a panic is in each target: what was accepted reads back the same, revisions
-//! only grow, two state machines that were given the same agree.
+//! Targets also check properties: accepted input round-trips, revisions only increase, and two state machines
+//! agree on the same input.
 //!
-//! The parsers of CBOR, SPDY, tar and the PROXY protocol are fuzzed by the first engine only, in their own packages. Those
-//! tests are named `fuzzed_*`.
+//! The CBOR, SPDY, tar and PROXY protocol parsers are fuzzed only with `test_support::fuzz`, by tests named
+//! `fuzzed_*` in their own packages.
 
 mod backup;
 mod cel;
@@ -30,37 +30,37 @@ mod settings;
 mod snapshot;
 mod wire;
 
-/// One decoder, or a family of them that read the same bytes.
+/// A fuzz target for one decoder, or for several that read the same input.
 pub struct Target {
-    /// As `cargo xtask fuzz --target` takes it, and the name of its folder in `corpus/`.
+    /// The name for `cargo xtask fuzz --target`, and of the target's directory in `corpus/`.
     pub name: &'static str,
-    /// Must return.
+    /// Processes one input. Must not panic or hang.
     pub run: fn(&[u8]),
-    /// Bytes that somebody meant: where mutations start.
+    /// Returns valid inputs from which mutations start.
     pub seeds: fn() -> Vec<Vec<u8>>,
 }
 
 /// All targets.
 pub const TARGETS: &[Target] = &[
-    // A frame of a peer, taken through every conversion before it reaches the consensus.
+    // A peer frame, through every conversion before it reaches Raft.
     Target { name: "peer-frame", run: raft::fuzzing::peer_frame, seeds: raft::fuzzing::peer_frame_seeds },
-    // A request of an etcd client, taken through conversion and validation.
+    // An etcd client request, through conversion and validation.
     Target { name: "client-request", run: store::fuzzing::request, seeds: wire::client_request_seeds },
     Target { name: "service", run: service::run, seeds: service::seeds },
     Target { name: "token", run: wire::token, seeds: wire::token_seeds },
-    // A certificate that a client shows: whose it is. Its signature was looked at before.
+    // Extracts the user from a client certificate whose signature has already been verified.
     Target { name: "certificate", run: store::fuzzing::certificate, seeds: wire::certificate_seeds },
-    // Whom a peer says that it has met.
+    // A peer's list of the member incarnations that it has seen.
     Target { name: "acquaintances", run: raft::fuzzing::incarnations, seeds: wire::acquaintances_seeds },
     Target { name: "snapshot-stream", run: snapshot::stream, seeds: snapshot::seeds },
-    // A sealed entry, a vote, a position and an owner, as the log holds them.
+    // Raft log records: a checksummed entry, a vote, a position and an owner.
     Target { name: "log-record", run: raft::fuzzing::log_record, seeds: raft::fuzzing::log_record_seeds },
-    // A segment of the log, opened as a start opens it.
+    // A log segment, opened as at startup.
     Target { name: "log-segment", run: raft::fuzzing::log_segment, seeds: raft::fuzzing::log_segment_seeds },
     Target { name: "command", run: records::command, seeds: records::command_seeds },
     Target { name: "state-record", run: records::state_record, seeds: records::state_record_seeds },
     Target { name: "state-content", run: content::run, seeds: content::seeds },
-    // An image as a restore reads it.
+    // A state image, read as during a restore.
     Target { name: "image", run: store::fuzzing::image, seeds: backup::image_seeds },
     Target { name: "engine-image", run: backup::engine_image, seeds: backup::engine_image_seeds },
     Target { name: "backup-manifest", run: backup::manifest, seeds: store::fuzzing::manifest_seeds },
@@ -82,7 +82,7 @@ fn texts(seeds: &[&str]) -> Vec<Vec<u8>> {
     seeds.iter().map(|seed| seed.as_bytes().to_vec()).collect()
 }
 
-/// The target of this name.
+/// Looks up a target by name.
 pub fn target(name: &str) -> Option<&'static Target> {
     TARGETS.iter().find(|target| target.name == name)
 }

@@ -5,7 +5,7 @@ use api::protobuf::{Encoder, decode};
 use api::schema::{Table, check};
 use serde_json::{Value, json};
 
-/// An object that is accepted can be encoded and decoded again: otherwise it would break every list that has it.
+/// An accepted object must round-trip. Otherwise it would break every list that contains it.
 pub fn run(input: &[u8]) {
     let table = Table::builtin();
     let Ok(mut object) = decode(table, &GroupVersionKind::new("", "v1", "Pod"), input) else { return };

@@ -1,9 +1,9 @@
-//! Label and field selectors of a query.
+//! Fuzzes label and field selectors.
 
 use api::selector::{FieldSelector, LabelSelector};
 use serde_json::json;
 
-/// A comma behind a selector means "and", whatever the selector ends with: callers narrow selectors that way.
+/// Appending a comma and a requirement to any selector must narrow it, because callers rely on that.
 pub fn labels(input: &[u8]) {
     let text = String::from_utf8_lossy(input);
     let Ok(selector) = LabelSelector::parse(&text) else { return };
@@ -16,12 +16,12 @@ pub fn labels(input: &[u8]) {
     }
 }
 
-/// Each operator.
+/// Seeds that cover each label selector operator.
 pub fn label_seeds() -> Vec<Vec<u8>> {
     crate::texts(&["a=b", "a==b,n!=", "a in (b, c),!x", "example.com/a notin (b,),n", " n>1 , n<10 "])
 }
 
-/// The terms of a selector, written out again, are the same selector.
+/// A parsed field selector round-trips through its terms.
 pub fn fields(input: &[u8]) {
     let Ok(selector) = FieldSelector::parse(&String::from_utf8_lossy(input)) else { return };
     let terms = selector.terms().iter().map(|term| {
@@ -32,7 +32,7 @@ pub fn fields(input: &[u8]) {
     assert_eq!(FieldSelector::parse(&written).ok().as_ref(), Some(&selector));
 }
 
-/// Each operator and escape.
+/// Seeds that cover each field selector operator and escape.
 pub fn field_seeds() -> Vec<Vec<u8>> {
     crate::texts(&["metadata.name=a", "spec.nodeName==,status.phase!=Failed", r"a=b\,c\=d\\,,e=f"])
 }

@@ -1,12 +1,12 @@
-//! The files of a snapshot as a peer sends them: whatever it sends, nothing is written outside of the image.
+//! Snapshot streams from a peer. No input may cause a write outside the image directory.
 //!
-//! An input is a list of chunks, each behind its length as two bytes, as protobuf writes them.
+//! The input is a list of protobuf-encoded chunks, each with a two-byte length prefix.
 
 use bytes::Bytes;
 use prost::Message;
 use proto::raft::SnapshotChunk;
 
-/// Takes the chunks.
+/// Receives the input as a snapshot stream.
 pub fn stream(mut bytes: &[u8]) {
     let directory = tempfile::tempdir().expect("there is a place for temporary files");
     let image = directory.path().join("image");
@@ -24,7 +24,7 @@ pub fn stream(mut bytes: &[u8]) {
     assert!(around <= 1, "something was written beside the image");
 }
 
-/// A whole image, and pieces of it.
+/// Returns complete and partial snapshot streams.
 pub fn seeds() -> Vec<Vec<u8>> {
     let data = Bytes::from_static(b"content");
     let file = |name: &str, last| SnapshotChunk {

@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 
 use test_support::{program, skip};
 
-/// What a test needs of the machine.
+/// A prerequisite of a test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Need {
-    /// Namespaces and containers.
+    /// Root privileges, for namespaces and containers.
     Root,
     /// A kernel with IPv6.
     Ipv6,
@@ -15,19 +15,19 @@ pub enum Need {
     Kubectl,
     /// Any other binary, by name.
     Program(&'static str),
-    /// The program `wg`, and the kernel's module or `wireguard-go`.
+    /// The `wg` binary, and either the kernel module or `wireguard-go`.
     WireGuard,
     /// A third-party client, by its path in the tools directory that contains `KONTIKI_PEERS`.
     Peer(&'static str),
 }
 
-/// What `make test` installed of other people's clients beside their programs.
+/// Resolves a path in the tools directory that `make test` installs. Returns `None` if it does not exist.
 pub fn peer(path: &str) -> Option<PathBuf> {
     let programs = PathBuf::from(std::env::var_os("KONTIKI_PEERS")?);
     Some(programs.ancestors().nth(2)?.join(path)).filter(|path| path.exists())
 }
 
-/// Whether the machine lacks one of the needs. Each that it lacks is reported with [`skip`], and the test returns.
+/// Reports each unmet prerequisite with [`skip`]. If this returns `true`, the test should return early.
 pub fn missing(needs: &[Need]) -> bool {
     let lacks = |need: &Need| match need {
         Need::Root => !is_root(),

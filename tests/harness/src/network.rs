@@ -14,19 +14,22 @@ use nix::sched::{CloneFlags, unshare};
 
 use crate::{is_root, process::run};
 
-/// Nodes create fixed names here: network namespaces, `/var/lib/kubelet` and `/var/log/pods`.
+/// Directories in which nodes create fixed paths: network namespaces, `/var/lib/kubelet` and `/var/log/pods`.
 const PRIVATE_DIRS: [&str; 3] = ["/run/netns", "/var/lib", "/var/log"];
 
 thread_local! {
-    /// Set once the thread is isolated. Without root it holds the lock that replaces the namespaces.
+    /// Set once the thread is isolated. Without root, holds the file lock that serializes tests instead of
+    /// using namespaces.
     static ISOLATED: OnceCell<Option<File>> = const { OnceCell::new() };
 }
 
-/// Moves this thread into new network and mount namespaces, so that its ports, links, firewall rules and mounts cannot collide with those of
-/// other tests. Further calls do nothing. Cgroups remain shared, so their names must be unique.
+/// Moves this thread into new network and mount namespaces, so that its ports, links, firewall rules and
+/// mounts cannot collide with those of other tests. Further calls do nothing. Cgroups remain shared, so their
+/// names must be unique.
 ///
-/// Only threads and processes that start afterwards inherit the namespaces: call this before creating a tokio runtime.
-/// Without root there are no namespaces, and the callers in one test binary run one at a time instead.
+/// Only threads and processes that start afterwards inherit the namespaces: call this before creating a tokio
+/// runtime. Without root there are no namespaces, and the callers in one test binary run one at a time
+/// instead.
 pub fn isolate() -> anyhow::Result<()> {
     if ISOLATED.with(|isolated| isolated.get().is_some()) {
         return Ok(());
@@ -57,7 +60,8 @@ fn enter_namespaces() -> anyhow::Result<()> {
     run("ip link set lo up").map(drop)
 }
 
-/// Hosts in 192.0.2.0/24, each a network namespace, on a bridge in the test's own namespace. It is removed when dropped.
+/// A bridge in the test's network namespace that connects hosts in 192.0.2.0/24. Each host is a network
+/// namespace. The bridge and hosts are removed on drop.
 pub struct Bridge {
     hosts: Vec<String>,
 }
@@ -69,7 +73,7 @@ impl Bridge {
     /// Isolates the thread and creates a bridge without hosts. Needs root.
     pub fn new() -> anyhow::Result<Self> {
         isolate()?;
-        // A bridge without a MAC address of its own changes it as ports come and go.
+        // Set a fixed MAC address. Otherwise the bridge's address changes as ports are added or removed.
         run("ip link add switch address 02:00:00:00:00:fa up type bridge")?;
         run(&format!("ip addr add {}/24 dev switch", Self::GATEWAY))?;
         Ok(Self { hosts: Vec::new() })
@@ -94,7 +98,8 @@ impl Bridge {
         self.add_with(host, number, || run(&veth).map(drop))
     }
 
-    /// Adds a host. `connect` creates `eth0` on it, and the other end, named after the host, in the test's namespace.
+    /// Adds a host. `connect` must create `eth0` on the host and a peer interface, named after the host, in
+    /// the test's namespace.
     pub fn add_with<T>(
         &mut self,
         host: &str,
@@ -121,7 +126,8 @@ impl Bridge {
 impl Drop for Bridge {
     fn drop(&mut self) {
         for host in &self.hosts {
-            // The kernel removes a namespace's links later, and the next bridge reuses their names.
+            // Delete the link explicitly: the kernel removes a namespace's links asynchronously, and the next
+            // bridge reuses their names.
             let _absent = run(&format!("ip link del dev {host}"));
             let _absent = run(&format!("ip netns del {host}"));
         }

@@ -57,7 +57,7 @@ impl Process {
         Ok(())
     }
 
-    /// The last lines of its log.
+    /// Returns the last lines of the process's log.
     pub fn log_tail(&self) -> String {
         log_tail(&self.log)
     }
@@ -71,13 +71,14 @@ impl Drop for Process {
     }
 }
 
-/// The `kontiki` binary: the one that the variable `KONTIKI` names, or else the one that was built with this executable.
+/// Returns the path of the `kontiki` binary: `$KONTIKI` if set, otherwise the binary built alongside this
+/// executable.
 pub fn kontiki() -> anyhow::Result<PathBuf> {
     let Some(path) = std::env::var_os("KONTIKI") else { return binary("kontiki") };
     fs::canonicalize(&path).with_context(|| format!("KONTIKI names {}", path.display()))
 }
 
-/// A binary in the target directory and profile of this executable.
+/// Finds a binary built in the same target directory and profile as this executable.
 pub fn binary(name: &str) -> anyhow::Result<PathBuf> {
     let this = std::env::current_exe()?;
     // Test binaries are one level down, in `deps`.
@@ -93,13 +94,13 @@ pub fn output(command: &mut Command) -> anyhow::Result<String> {
     stdout(&format!("{command:?}"), &output)
 }
 
-/// Like [`output`], for a command line whose words contain no spaces.
+/// Like [`output`], but splits `line` into arguments at spaces.
 pub fn run(line: &str) -> anyhow::Result<String> {
     let mut words = line.split(' ');
     output(Command::new(words.next().unwrap_or_default()).args(words))
 }
 
-/// The standard output of a command that succeeded, or an error with everything that it printed.
+/// Returns a command's stdout if it succeeded, or an error containing all of its output.
 pub fn stdout(what: &str, output: &Output) -> anyhow::Result<String> {
     let text = String::from_utf8_lossy(&output.stdout);
     ensure!(output.status.success(), "{what}: {}{text}", String::from_utf8_lossy(&output.stderr));
@@ -118,15 +119,16 @@ pub fn kill(pids: &[u32]) -> anyhow::Result<()> {
     pids.iter().try_for_each(|pid| {
         wait_for("the killed process has exited", || {
             let Ok(status) = fs::read_to_string(format!("/proc/{pid}/status")) else { return Ok(()) };
-            // The main thread can be a zombie while another one, such as one in fsync, keeps all files open.
+            // The main thread can be a zombie while another thread, for example one blocked in fsync, keeps
+            // all files open.
             ensure!(status.contains("State:\tZ") && status.contains("Threads:\t1\n"), "{status}");
             Ok(())
         })
     })
 }
 
-/// The user and system time of a process, including threads that have exited. It reads the process's clock,
-/// because `/proc/PID/stat` has a resolution of only 10 ms.
+/// Returns a process's user and system CPU time, including exited threads. Uses the process CPU clock,
+/// because `/proc/PID/stat` has only 10 ms resolution.
 pub fn cpu(pid: u32) -> anyhow::Result<Duration> {
     let clock = clock_getcpuclockid(nix::unistd::Pid::from_raw(pid.try_into()?));
     let time = clock.and_then(clock_gettime).with_context(|| format!("CPU time of process {pid}"))?;

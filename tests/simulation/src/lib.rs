@@ -1,9 +1,11 @@
-//! Two seeded simulations, of the [`store`](mod@crate::store) and of a whole cluster (`src/bin/cluster`), and their command line.
+//! The seeded [`store`](mod@crate::store) and cluster (`src/bin/cluster`) simulations, and their shared
+//! command line.
 //!
-//! Each has its own binary, because each replaces the C library's clocks and randomness in its own way. For the same reason this library
-//! must not name `mad_turmoil`, which would link its replacements into both.
+//! The simulations are separate binaries, because they override the C library's clocks and randomness
+//! differently. For the same reason, this library must not reference `mad_turmoil`, which would link its
+//! overrides into both binaries.
 //!
-//! The simulation of the store runs on turmoil, and that of the whole cluster on [`kontiki::simulation::engine`].
+//! The store simulation runs on turmoil. The cluster simulation runs on [`kontiki::simulation::engine`].
 
 pub mod driver;
 pub mod store;
@@ -11,7 +13,7 @@ pub mod store;
 use api::known_bugs::Bug;
 pub use driver::Report;
 
-/// The known bugs of the simulation of a whole cluster.
+/// The known bugs that the cluster simulation must detect.
 pub const CLUSTER_BUGS: [Bug; 8] = [Bug::K1, Bug::K2, Bug::K3, Bug::K4, Bug::K5, Bug::K6, Bug::K7, Bug::K8];
-/// The known bugs of its recovery runs.
+/// The known bugs of the recovery simulation.
 pub const RECOVERY_BUGS: [Bug; 4] = [Bug::R1, Bug::R2, Bug::R3, Bug::R4];

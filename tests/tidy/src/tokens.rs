@@ -1,11 +1,11 @@
-//! Rust code as a list of words and signs: enough to find paths, items and attributes without a parser.
+//! A minimal Rust tokenizer, sufficient to find paths, items and attributes without a parser.
 
-/// A word (a name, a keyword or a number) or one sign.
+/// An identifier, keyword, number or single punctuation character.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Token<'a> {
-    /// As it is written.
+    /// The source text.
     pub text: &'a str,
-    /// Its line, from 1.
+    /// The 1-based line number.
     pub line: usize,
 }
 
@@ -35,12 +35,12 @@ pub fn tokens(text: &str) -> Vec<Token<'_>> {
     tokens
 }
 
-/// Whether the tokens begin with these.
+/// Whether `tokens` starts with the sequence `with`.
 pub fn begins(tokens: &[Token<'_>], with: &[&str]) -> bool {
     tokens.len() >= with.len() && tokens.iter().zip(with).all(|(token, text)| token.text == *text)
 }
 
-/// How many tokens the item or the attribute at the beginning has: to its `;` or `,`, or to the end of its body.
+/// Returns the length in tokens of the leading item or attribute, up to its `;`, `,` or closing brace.
 pub fn item(tokens: &[Token<'_>]) -> usize {
     let mut depth = 0_usize;
     for (at, token) in tokens.iter().enumerate() {
@@ -64,7 +64,7 @@ fn word(text: &str) -> usize {
     text.find(|c| !is_word(c)).unwrap_or(text.len())
 }
 
-/// Behind the first `close`, or at the end.
+/// Returns the offset after the first `close`, or the length of `text` if there is none.
 fn end(text: &str, close: &str) -> usize {
     text.find(close).map_or(text.len(), |at| at + close.len())
 }
@@ -79,7 +79,7 @@ fn string(text: &str) -> usize {
     close.map_or(text.len(), |(at, _)| at + 1)
 }
 
-/// `r"..."` and `r#"..."#`, whose backslashes mean nothing.
+/// Returns the length of a leading raw string literal, such as `r"..."` or `r#"..."#`.
 fn raw_string(text: &str) -> Option<usize> {
     let (prefix, rest) = text.split_at(word(text));
     let hashes = rest.len() - rest.trim_start_matches('#').len();
@@ -88,7 +88,7 @@ fn raw_string(text: &str) -> Option<usize> {
     is_raw.then(|| open + end(&text[open..], &format!("\"{}", "#".repeat(hashes))))
 }
 
-/// A character such as `'a'` or `'\n'`, or a lifetime.
+/// Returns the length of a leading character literal or lifetime.
 fn quoted(text: &str) -> usize {
     let mut inner = text.chars().skip(1);
     match (inner.next(), inner.next()) {

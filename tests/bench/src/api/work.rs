@@ -1,4 +1,4 @@
-//! The requests that are measured, the same for every server.
+//! The benchmark requests, which are identical for every server.
 
 use std::{
     cell::RefCell,
@@ -27,23 +27,23 @@ pub(super) const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io";
 pub(super) const METADATA: &str =
     "application/vnd.kubernetes.protobuf;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io";
 
-/// Pods of one application: the most common size in ClusterLoader2's load.
+/// Pods per application: the most common size in ClusterLoader2's load test.
 const REPLICAS: u64 = 5;
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/default/leases";
 
-/// Connections, and requests under way on each.
+/// Number of connections. Each has `STREAMS` requests in flight.
 const CONNECTIONS: usize = 10;
 const STREAMS: usize = 10;
-/// Watches on one connection: below the streams that kube-apiserver allows.
+/// Stays below kube-apiserver's limit on concurrent HTTP/2 streams.
 const WATCHES_PER_CONNECTION: usize = 50;
 
-/// What is stored.
+/// The kind of object that the benchmark stores.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     Pod,
-    /// A custom resource with the `spec` of such a pod as it is stored.
+    /// A custom resource whose `spec` is that of a stored benchmark pod.
     Custom,
 }
 
@@ -66,7 +66,7 @@ fn name(number: u64) -> String {
     format!("bench-{number:06}")
 }
 
-/// The pods name a scheduler that does not exist, so that nobody works on them.
+/// Builds a pod with a nonexistent scheduler, so that it is never scheduled.
 fn pod(application: u64) -> Value {
     let mut pod = real_pods::template(application as usize, &format!("app-{application}"));
     pod["apiVersion"] = "v1".into();
@@ -91,7 +91,7 @@ impl Clients {
         Ok(serde_json::from_slice(&self.of(client).json(method, path, body.to_string().into()).await?)?)
     }
 
-    /// Defines the custom resource. It is served a moment later.
+    /// Creates the CRD. Does not wait until it is served.
     pub(super) async fn define(&self) -> anyhow::Result<()> {
         let schema =
             json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
@@ -104,7 +104,7 @@ impl Clients {
             .map(drop)
     }
 
-    /// Creates the objects with these numbers.
+    /// Creates one object for each index in `numbers`.
     pub(super) async fn create(&self, kind: Kind, numbers: std::ops::Range<u64>) -> anyhow::Result<Load> {
         let (mut bodies, mut object) = (Vec::new(), Value::Null);
         for number in numbers {
@@ -153,7 +153,7 @@ impl Clients {
         load::run(&self.pids, CONNECTIONS * STREAMS, Until::Count(pods), patch).await
     }
 
-    /// Reads so many pods in turn, with all clients or with one.
+    /// GETs `pods` pods round-robin, with one client if `alone` and otherwise with all.
     pub(super) async fn get(&self, pods: u64, alone: bool, limit: Duration) -> anyhow::Result<Load> {
         let paths: &Vec<String> =
             &(0..pods).map(|number| format!("{}/{}", Kind::Pod.collection(), name(number))).collect();
@@ -163,7 +163,7 @@ impl Clients {
         load::run(&self.pids, if alone { 1 } else { CONNECTIONS * STREAMS }, Until::Elapsed(limit), get).await
     }
 
-    /// Lists everything, one list after the other; also how many bytes a list has.
+    /// Sends sequential LIST requests. Also returns the response size in bytes.
     pub(super) async fn list(
         &self,
         kind: Kind,
@@ -175,7 +175,7 @@ impl Clients {
         Ok((load::run(&self.pids, 1, Until::Elapsed(limit), list).await?, bytes))
     }
 
-    /// Lists all pods so many times at once.
+    /// Sends `lists` concurrent LIST requests for all pods.
     pub(super) async fn list_at_once(&self, lists: usize) -> anyhow::Result<()> {
         try_join_all((0..lists).map(|client| self.of(client).drain(JSON, Kind::Pod.collection())))
             .await
@@ -195,8 +195,8 @@ impl Clients {
         Ok(load)
     }
 
-    /// Creates ConfigMaps one after the other while so many watch. Gives the microseconds of CPU for each delivery, and the times from the answer
-    /// to a write until its last delivery.
+    /// Creates ConfigMaps sequentially with `watchers` open watches. Returns the CPU time per delivered event
+    /// in microseconds, and the delays from each write's response to its last delivery.
     pub(super) async fn fan_out(
         &self,
         server: &Server,
@@ -225,8 +225,8 @@ impl Clients {
         Ok((cpu.as_secs_f64() * 1e6 / (watchers as f64 * writes as f64), delays))
     }
 
-    /// How much longer a consistent list takes right after a write of another resource than one that may be stale: the 99th percentile of the one
-    /// less the median of the other.
+    /// Measures the extra latency of a consistent list right after a write to another resource: its p99 minus
+    /// the median of a list with `resourceVersion=0`.
     pub(super) async fn list_wait(&self, lists: u64) -> anyhow::Result<Duration> {
         let accounts = "/api/v1/namespaces/default/serviceaccounts";
         let (mut consistent, mut stale) = (Samples::default(), Samples::default());
@@ -241,7 +241,7 @@ impl Clients {
         Ok(consistent.quantile(0.99).saturating_sub(stale.quantile(0.5)))
     }
 
-    /// Each client renews a Lease of its own, at the resource version that it has read last.
+    /// Renews one Lease per client, using the resource version that the client last read.
     pub(super) async fn renew(&self, limit: Duration) -> anyhow::Result<Load> {
         let made = (0..CONNECTIONS * STREAMS).map(|client| async move {
             self.send(client, Method::POST, LEASES, &lease(&name(client as u64))).await.map(RefCell::new)

@@ -1,6 +1,8 @@
-//! A process of simulated nodes: the real agent on a fake machine, each with its own certificate and connection.
+//! A process that hosts simulated nodes. Each node runs the real agent on a fake machine, with its own
+//! certificate and connection.
 //!
-//! It is apart from the benchmark's own process, so that its work does not count as latency, and so that nodes can be lost by a signal.
+//! The nodes run outside the benchmark process, so that their work does not count as latency and a signal can
+//! simulate node loss.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
@@ -25,36 +27,36 @@ use tokio_util::sync::CancellationToken;
 use super::rest::Rest;
 use crate::wire::{Connection, Target, Tls};
 
-/// Time between the starts of two nodes.
+/// Interval between node starts.
 const START_EVERY: Duration = Duration::from_millis(4);
-/// The first address of the range for benchmarks (RFC 2544).
+/// The first address in the RFC 2544 benchmarking range.
 const ADDRESSES: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 1);
 const ZONES: usize = 3;
-/// The label with the number of a node.
+/// The label that holds a node's index.
 pub(super) const NUMBER: &str = "kontiki.io/node-number";
 
-/// Which nodes, and their server.
+/// Options for a process of simulated nodes.
 #[derive(Args)]
 pub struct Options {
     #[arg(long = "server", required = true)]
     pub(super) servers: Vec<SocketAddr>,
     #[arg(long)]
     pub(super) pki: PathBuf,
-    /// Number of the first node
+    /// Index of the first node
     #[arg(long)]
     pub(super) first: usize,
     #[arg(long)]
     pub(super) count: usize,
-    /// Nodes with a lower number hold their own watches of the whole cluster
+    /// Nodes with an index below this have their own cluster-wide watches
     #[arg(long)]
     pub(super) watchers: usize,
-    /// Speak REST and not gRPC
+    /// Use REST instead of gRPC
     #[arg(long)]
     pub(super) rest: bool,
 }
 
 impl Options {
-    /// Starts this program again, to run these nodes.
+    /// Runs these nodes in a child process of the current binary.
     pub(super) fn spawn(&self) -> anyhow::Result<Child> {
         let mut command = tokio::process::Command::new(std::env::current_exe()?);
         command.arg("simulated-nodes").arg("--pki").arg(&self.pki).args(self.rest.then_some("--rest"));

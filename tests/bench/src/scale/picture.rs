@@ -1,4 +1,4 @@
-//! Cost against size as an SVG picture: one panel for each figure, both axes logarithmic.
+//! An SVG chart of cost by cluster size, with one log-log panel per metric.
 
 use std::fmt::{self, Write as _};
 
@@ -10,7 +10,7 @@ const PANELS: [(Figure, &str); 3] = [
     (Figure::Memory, "Memory of the control plane, MB"),
     (Figure::Idle, "CPU when idle, cores"),
 ];
-/// Whether it is ours, its name and its colour.
+/// For each series: whether it is Kontiki, its name and its color.
 const SIDES: [(bool, &str, &str); 2] = [
     (true, "Kontiki", "#0b6bcb"),
     (false, "kube-apiserver, controller manager, scheduler and etcd", "#c2570c"),
@@ -22,7 +22,7 @@ const RIGHT: f64 = 285.0;
 const TOP: f64 = 45.0;
 const BOTTOM: f64 = 235.0;
 
-/// The picture of these clusters.
+/// Renders the chart.
 pub(super) fn draw(clusters: &[Measured]) -> Result<String, fmt::Error> {
     let (mut svg, width) = (String::new(), WIDTH * PANELS.len() as f64);
     writeln!(
@@ -80,7 +80,7 @@ fn panel(svg: &mut String, clusters: &[Measured], figure: Figure, title: &str) -
     Ok(())
 }
 
-/// The decimal logarithms of the least and the greatest value; zero of none.
+/// Returns the base-10 logarithms of the minimum and maximum, or zeros if there are no values.
 fn ends(values: impl Iterator<Item = f64> + Clone) -> (f64, f64) {
     let end = |pick: fn(f64, f64) -> f64| values.clone().reduce(pick).map_or(0.0, f64::log10);
     (end(f64::min), end(f64::max))

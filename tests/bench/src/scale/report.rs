@@ -1,4 +1,4 @@
-//! The figures of all clusters as one table, and the goals that they are held against.
+//! The result table for all cluster sizes, and the goals.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::workloads::PODS_PER_NODE;
 use crate::{samples::number, table::Table};
 
-/// What is measured of one cluster; [`ROWS`] has the units.
+/// A metric of one cluster. See [`ROWS`] for the units.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum Figure {
     PodCpu,
@@ -35,13 +35,13 @@ pub(super) enum Figure {
     TermsLost,
 }
 
-/// What our largest cluster is held against.
+/// A goal for the largest Kontiki cluster.
 #[derive(Clone, Copy)]
 enum Goal {
     AtMost(f64),
-    /// At most this many times the figure of our smallest cluster.
+    /// The maximum ratio to the smallest Kontiki cluster.
     TimesSmallest(f64),
-    /// At most this part of upstream's figure, at the largest size that both ran.
+    /// The maximum ratio to upstream, at the largest size that both ran.
     PartOfUpstream(f64),
 }
 
@@ -73,13 +73,13 @@ const ROWS: &[(Figure, &str, &[Goal])] = &[
     (Figure::TermsLost, "   terms lost in the pauses", &[AtMost(0.0)]),
 ];
 
-/// The figures of one cluster.
+/// The results of one cluster.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Measured {
     pub(super) is_ours: bool,
     pub(super) nodes: usize,
     pub(super) figures: BTreeMap<Figure, f64>,
-    /// The steps that failed or took too long.
+    /// The steps that failed or timed out.
     #[serde(default)]
     pub(super) unfinished: Vec<String>,
 }
@@ -93,7 +93,7 @@ impl Measured {
         if self.is_ours { "kontiki" } else { "upstream" }
     }
 
-    /// Keeps a figure and shows it, because a large cluster takes minutes.
+    /// Records a value and prints it immediately, because a large cluster takes minutes.
     pub(super) fn note(&mut self, figure: Figure, value: f64) {
         let what = ROWS.iter().find(|row| row.0 == figure).map_or("", |row| row.1);
         eprintln!("{}, {} nodes: {}: {}", self.name(), self.nodes, what.trim_start(), number(value));
@@ -101,7 +101,8 @@ impl Measured {
     }
 }
 
-/// A column for each cluster, then the goals. The clusters of each side come in the order of their sizes.
+/// Builds a table with one column per cluster, then the goals. Each implementation's clusters are ordered by
+/// size.
 pub(super) fn table(clusters: &[Measured]) -> Table {
     let mut table = Table::new([""].into_iter().chain(clusters.iter().map(Measured::name)).chain(["goal"]));
     for (what, per_node) in [("nodes", 1), ("pods", PODS_PER_NODE)] {
@@ -122,7 +123,7 @@ pub(super) fn table(clusters: &[Measured]) -> Table {
     table
 }
 
-/// Says whether a goal is met, if the clusters that it needs were measured.
+/// Describes whether a goal is met. Returns `None` if a required measurement is missing.
 fn verdict(clusters: &[Measured], figure: Figure, goal: Goal) -> Option<String> {
     let side = |is_ours| {
         let side = clusters.iter().filter(|cluster| cluster.is_ours == is_ours);
@@ -130,7 +131,7 @@ fn verdict(clusters: &[Measured], figure: Figure, goal: Goal) -> Option<String> 
             .collect::<BTreeMap<_, _>>()
     };
     let (ours, upstream) = (side(true), side(false));
-    // A figure that the largest cluster failed to give must not be judged by a smaller one.
+    // If the largest cluster has no value, do not fall back to a smaller cluster.
     let size = clusters.iter().filter(|cluster| cluster.is_ours).map(|cluster| cluster.nodes).max()?;
     let largest = *ours.get(&size)?;
     let (value, bound, text) = match goal {

@@ -1,4 +1,4 @@
-//! The verbs of the API over REST and JSON, so that the same simulated nodes and the same load run against kube-apiserver.
+//! A JSON REST client, so that the same simulated nodes and load can run against kube-apiserver.
 
 use std::{fmt::Write as _, sync::Arc};
 
@@ -27,7 +27,7 @@ use crate::{limits::CHANGE_BYTES_MAX, wire::Connection};
 
 const JSON: &str = "application/json";
 
-/// The verbs on one connection, which is not opened again when it breaks.
+/// An API client on a single connection. It does not reconnect.
 pub(super) struct Rest(pub(super) Connection);
 
 impl Rest {

@@ -1,8 +1,10 @@
-//! The objects of ClusterLoader2's load test (kubernetes/perf-tests, `testing/load`), as data.
+//! Object definitions for the ClusterLoader2 load test (kubernetes/perf-tests, `testing/load`).
 //!
-//! There is a namespace for each 100 nodes, with 30 pods for each node. Half of the pods are in groups of 5, a quarter in groups of 30 and a
-//! quarter in groups of 250. Most groups are Deployments, each with a ConfigMap and a Secret, which a tenth of them mount; every second one has
-//! a Service. The pods are those of real software. In each namespace one small and one medium group are StatefulSets, and one of each size is a Job that keeps running.
+//! There is one namespace per 100 nodes, and there are 30 pods per node. Half of the pods are in groups of 5,
+//! a quarter in groups of 30 and a quarter in groups of 250. Most groups are Deployments, each with a
+//! ConfigMap and a Secret. One in ten Deployments mounts these, and one in two has a Service. The pod
+//! templates come from real applications. In each namespace, one small and one medium group are StatefulSets,
+//! and one group of each size is a long-running Job.
 
 use api::{objects::Target, resource::GroupVersionResource};
 use serde_json::{Value, json};
@@ -50,7 +52,7 @@ impl Kind {
         Target::new(GroupVersionResource::new(group, "v1", &plural), namespace, name)
     }
 
-    /// An object of this kind with these further top-level fields.
+    /// Builds an object of this kind with additional top-level `fields`.
     pub(super) fn object(self, namespace: &str, name: &str, mut fields: Value) -> (Target, Value) {
         let target = self.target(namespace, name);
         fields["apiVersion"] = target.scope.resource.api_version().into();
@@ -66,7 +68,7 @@ pub(super) struct Workload {
     pub(super) kind: Kind,
     pub(super) namespace: String,
     pub(super) replicas: usize,
-    /// Unique in the namespace; decides which Deployments have a Service and volumes.
+    /// An index that is unique within the namespace. Determines which Deployments have a Service and volumes.
     pub(super) index: usize,
 }
 
@@ -79,7 +81,7 @@ impl Workload {
         self.kind.target(&self.namespace, &self.name())
     }
 
-    /// What is created, in this order.
+    /// Returns the workload's objects in creation order.
     pub(super) fn objects(&self) -> Vec<(Target, Value)> {
         let (name, mut objects) = (self.name(), Vec::new());
         let mut add = |kind: Kind, fields| objects.push(kind.object(&self.namespace, &name, fields));
@@ -118,7 +120,7 @@ impl Workload {
         objects
     }
 
-    /// Whether the object, as the API returns it, has all its pods ready and up to date.
+    /// Whether the workload's API object reports all pods as ready and up to date.
     pub(super) fn is_ready(&self, object: &Value) -> bool {
         let status = &object["status"];
         if self.kind == Kind::Job {
@@ -157,7 +159,8 @@ pub(super) fn namespaces(nodes: usize) -> Vec<String> {
     (0..(nodes / NODES_PER_NAMESPACE).max(1)).map(|number| format!("load-{number}")).collect()
 }
 
-/// The load for a cluster of so many nodes. Sizes are mixed, so that any stretch of it is like the whole.
+/// Returns the workloads for a cluster of `nodes` nodes. Sizes are interleaved, so that any part of the list
+/// is representative.
 pub(super) fn load(nodes: usize) -> Vec<Workload> {
     let namespaces = namespaces(nodes);
     let pods = nodes * PODS_PER_NODE / namespaces.len();

@@ -1,4 +1,5 @@
-//! The workloads, in the shapes of Kubernetes' scheduler_perf: nodes of 4 CPUs and 32 GiB in three zones, pods of 100m and 500 MiB.
+//! Workloads modeled on Kubernetes' scheduler_perf: nodes with 4 CPUs and 32 GiB in three zones, and pods
+//! that request 100m and 500 MiB.
 
 use serde_json::{Value, json};
 
@@ -6,7 +7,7 @@ use super::stage::Stage;
 
 /// Namespace of the pods that are measured.
 pub(super) const MEASURED: &str = "measured";
-/// Namespace of the pods that are on the nodes before.
+/// Namespace of the pods that are bound before the measurement.
 const EXISTING: &str = "existing";
 pub(super) const HOST: &str = "kubernetes.io/hostname";
 pub(super) const ZONE: &str = "topology.kubernetes.io/zone";
@@ -14,26 +15,27 @@ pub(super) const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecutio
 const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
 const DRA: &str = "/apis/resource.k8s.io/v1";
 
-/// What the pods of a workload are like.
+/// The scheduling constraints of a workload's pods.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Shape {
     Plain,
     NodeAffinity,
-    /// Required or preferred, affinity or anti-affinity, and the topology key.
+    /// An inter-pod affinity term. The fields select required or preferred, affinity or anti-affinity, and
+    /// the topology key.
     PodAffinity(&'static str, &'static str, &'static str),
-    /// What is done when the constraint cannot be met.
+    /// A topology spread constraint with this `whenUnsatisfiable` value.
     Spread(&'static str),
     Devices,
-    /// Each needs three of the four pods of a full node to go.
+    /// Each pod must preempt three of the four pods on a full node.
     Preemptor,
     Gang,
 }
 
 pub(super) struct Workload {
-    /// The targets that it is for, and its name.
+    /// The target IDs, followed by the workload's name.
     pub(super) name: &'static str,
     shape: Shape,
-    /// Pods that are on the nodes before, and pods that are measured, for 100 nodes.
+    /// The numbers of existing and measured pods per 100 nodes.
     sizes: (usize, usize),
 }
 
@@ -56,7 +58,7 @@ pub(super) const WORKLOADS: [Workload; 11] = [
 ];
 
 impl Workload {
-    /// Creates all but the pods that are measured.
+    /// Creates everything except the measured pods.
     pub(super) async fn set_up(&self, stage: &Stage, nodes: usize) -> anyhow::Result<()> {
         stage.create_namespaces(&[EXISTING, MEASURED]).await?;
         stage.create_nodes((0..nodes).map(node).collect()).await?;
@@ -136,7 +138,7 @@ pub(super) fn first_pod() -> Value {
     pod(0, "1m")
 }
 
-/// Without a grace period, because no node would confirm its end.
+/// Builds a pod without a grace period, because no node would confirm its termination.
 pub(super) fn pod(at: usize, cpu: &str) -> Value {
     let requests = json!({"cpu": cpu, "memory": "500Mi"});
     json!({"metadata": {"name": format!("pod-{at}")}, "spec": {"terminationGracePeriodSeconds": 0, "containers": [

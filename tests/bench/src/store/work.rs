@@ -1,4 +1,4 @@
-//! Closed-loop work on a store: puts, reads and transactions of 8 byte keys and 256 byte values.
+//! Closed-loop store workloads: puts, reads and transactions with 8-byte keys and 256-byte values.
 
 use std::{sync::LazyLock, time::Duration};
 
@@ -14,16 +14,16 @@ use crate::{
     wire::{Connection, Target},
 };
 
-/// Distinct keys that are written, of 8 bytes each.
+/// Number of distinct 8-byte keys.
 pub const KEYS: u64 = 100_000;
-/// Bytes of a value.
+/// The default value size.
 pub const VALUE_BYTES: usize = 256;
-/// Bytes of the largest value that [`value`] makes.
+/// The maximum size that [`value`] supports.
 pub const VALUE_BYTES_MAX: usize = 4096;
-/// Random bytes that values are cut from: so many that those which stand side by side in a store have nothing in common.
+/// Size of the random pool that values are sliced from, large enough that adjacent values share no data.
 const RANDOM_BYTES: usize = 16 << 20;
 
-/// Puts from this many clients, spread over all members.
+/// Sends puts from `clients` clients, spread over all members.
 pub async fn put(
     targets: &[Target],
     servers: &[u32],
@@ -33,7 +33,7 @@ pub async fn put(
     fill(targets, servers, clients, Until::Elapsed(limit), VALUE_BYTES, key).await
 }
 
-/// Puts of values of this size under keys of the caller's choice.
+/// Puts values of `value_bytes` bytes under the keys that `key` returns.
 pub async fn fill(
     targets: &[Target],
     servers: &[u32],
@@ -52,7 +52,7 @@ pub async fn fill(
     load::run(servers, clients, until, put).await
 }
 
-/// Reads of one key each, spread over all members.
+/// Sends single-key reads, spread over all members.
 pub async fn range(
     targets: &[Target],
     servers: &[u32],
@@ -69,7 +69,8 @@ pub async fn range(
     load::run(servers, clients, Until::Elapsed(limit), range).await
 }
 
-/// Transactions as Kubernetes writes: put if the revision is as expected, else get. Half of them find the key unborn.
+/// Sends Kubernetes-style transactions: put if the revision matches, otherwise get. Half of them create a new
+/// key.
 pub async fn txn(
     targets: &[Target],
     servers: &[u32],
@@ -94,15 +95,15 @@ pub async fn connect(targets: &[Target], clients: usize) -> anyhow::Result<Vec<C
     Ok(connections)
 }
 
-/// A key of 8 bytes; neighbours in time are far apart in the key space.
+/// Returns an 8-byte key. Consecutive numbers are far apart in the key space.
 pub fn key(number: u64) -> Bytes {
-    // Knuth's multiplicative hash visits the key space without a pattern that a store could profit from.
+    // Knuth's multiplicative hash avoids access patterns that a store could exploit.
     let spread = number.wrapping_mul(2_654_435_761) % KEYS;
     Bytes::copy_from_slice(&spread.to_be_bytes())
 }
 
-/// A value of up to [`VALUE_BYTES_MAX`], other than those before and after it, and nothing that could be compressed: a store that
-/// compresses would otherwise be measured by what nobody stores.
+/// Returns an incompressible value of up to [`VALUE_BYTES_MAX`] bytes that differs for consecutive numbers.
+/// Repetitive values would unfairly favor a store that compresses.
 pub fn value(number: u64, bytes: usize) -> Bytes {
     static RANDOM: LazyLock<Bytes> = LazyLock::new(|| {
         let mut bytes = vec![0; RANDOM_BYTES + VALUE_BYTES_MAX];

@@ -1,4 +1,4 @@
-//! Other people's clients do what their users do with them: `clients/` has a tour for each.
+//! Compatibility with third-party clients. `clients/` has a test script for each.
 
 use std::process::Command;
 
@@ -18,7 +18,7 @@ fn client_libraries_complete_their_tours() -> anyhow::Result<()> {
     )
 }
 
-/// Runs a program that finds the cluster as its users' programs do; what it printed, or an error with what it complained about.
+/// Runs a command with `KUBECONFIG` set. Returns its stdout, or an error with its stderr.
 fn run(cluster: &Cluster, command: &mut Command) -> anyhow::Result<String> {
     let home = cluster.data_dir();
     output(command.env("KUBECONFIG", home.join("kubeconfig")).env("HOME", &home))
@@ -48,7 +48,7 @@ fn go(cluster: &Cluster) -> anyhow::Result<()> {
     }
     let packages = peer("go").context("it was there")?;
     let mut go = Command::new(packages.join("lib/go/bin/go"));
-    // Without optimisation client-go compiles in half the time. The cache spares later runs all of it.
+    // Without optimization, client-go compiles in half the time. Later runs use the build cache.
     go.args(["run", "-gcflags=all=-N -l -dwarf=false"]).arg(source("clients/tour.go"));
     go.env("GOPATH", packages.join("share/gocode"))
         .env("GOCACHE", packages.join("cache"))
@@ -81,7 +81,7 @@ fn helm_installs_changes_and_removes_a_chart() -> anyhow::Result<()> {
     helm(&["upgrade", "site", "chart", "--set", "greeting=Welcome,replicas=2", "--wait", "--timeout=120s"])?;
     ensure!(greeting()? == "Welcome");
 
-    // A hook that fails ends the upgrade, and what ran goes on running.
+    // A failing hook aborts the upgrade, and the previous release keeps running.
     let refused = helm(&["upgrade", "site", "chart", "--set", "greeting=refuse", "--timeout=120s"]);
     ensure!(refused.is_err() && greeting()? == "Welcome");
     helm(&["rollback", "site", "1", "--wait", "--timeout=120s"])?;

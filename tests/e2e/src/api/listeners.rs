@@ -1,4 +1,4 @@
-//! Where the parts of a local cluster are, by its `cluster.json`.
+//! The endpoints of a local cluster, read from its `cluster.json`.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -6,15 +6,15 @@ use anyhow::Context as _;
 use harness::Cluster;
 use serde_json::Value;
 
-/// The first server and the first node.
+/// The endpoints of the first server and the first node.
 pub struct Listeners {
-    /// The API, as nodes reach it.
+    /// The API address that nodes use.
     pub api: SocketAddr,
     /// The etcd API of the store.
     pub store: SocketAddr,
-    /// The ports at which members of the store talk to each other.
+    /// The store's peer address.
     pub peer: SocketAddr,
-    /// The port of the console. It is open if the binary has the pages, and no other server was faster.
+    /// The console port. It is open if the binary includes the console and no other server bound it first.
     pub console_port: u16,
     /// The node's agent.
     pub agent: SocketAddr,
@@ -25,7 +25,7 @@ pub struct Listeners {
 }
 
 impl Listeners {
-    /// Reads the plan of a cluster that has nodes.
+    /// Reads the endpoints of a cluster, which must have a node.
     pub fn of(cluster: &Cluster) -> anyhow::Result<Self> {
         let plan: Value = cluster.plan()?;
         let text =

@@ -1,4 +1,4 @@
-//! The API and the nodes, as real clients use them.
+//! Tests that exercise the API and the nodes through real clients.
 
 mod attacks;
 mod benchmark;

@@ -1,4 +1,4 @@
-//! Other people's servers run on a cluster of two nodes, from their real binaries: `software/` has a manifest for each.
+//! Runs real third-party software on a two-node cluster. `software/` has a manifest for each.
 
 use anyhow::{Context, ensure};
 use harness::{Cluster, Need, missing, peer, process::output, share, wait_for};
@@ -26,7 +26,7 @@ fn real_software_runs() -> anyhow::Result<()> {
     )
 }
 
-/// One image has all three.
+/// Imports one image that contains Traefik, Patroni and rsyslog.
 fn import_image(cluster: &Cluster) -> anyhow::Result<()> {
     let users = b"root:x:0:0::/root:/bin/sh\npostgres:x:999:999::/tmp:/bin/sh\n";
     let mut recipe = Recipe::new("docker.io/library/software:1")
@@ -91,7 +91,7 @@ fn patroni(cluster: &Cluster) -> anyhow::Result<()> {
     wait_for("the leader takes a write through the Service", || sql("db-1", "db", create))?;
     has_rows("db-1", "bengt")?;
 
-    // The first pod leads. It stays away until the other has taken over.
+    // Delete the leader, and keep it unschedulable until the replica has taken over.
     cluster.kubectl(&["cordon", "--selector=kubernetes.io/os"])?;
     cluster.kubectl(&["-n", "patroni", "delete", "pod", "db-0"])?;
     let insert = "insert into crew select 'thor' except select name from crew";

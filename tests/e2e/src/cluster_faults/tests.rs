@@ -1,4 +1,4 @@
-//! A short run of `cargo xtask chaos`, which `make soak` runs for longer and with all its faults.
+//! A short run of `cargo xtask chaos`. `make soak` runs a longer one with all faults enabled.
 
 use anyhow::Context;
 use clap::Parser;

@@ -1,13 +1,15 @@
-//! Other people's clients of the etcd API, and etcd itself, beside our store.
+//! etcd compatibility tests.
 //!
-//! Proofs that a client of etcd may be pointed at `kontiki store`:
+//! These tests show that etcd clients work with `kontiki store`:
 //!
-//! - `tests/differential.rs`: the same random calls go to our store and to etcd, and the answers are the same ([`calls`] makes
-//!   the calls, [`pair`] asks both). `cargo xtask etcd --calls N` does it for as long as one likes.
-//!   Users, roles and what they may do have random calls of their own ([`accounts`] makes them, [`guarded`] asks both).
-//! - `tests/moving.rs`: etcd's snapshot becomes our store, and from then on random calls to both have the same answers.
-//! - `tests/etcdctl.rs`: command lines of etcdctl with what they print (`etcdctl.txt` and `auth.txt` in `tests/e2e/etcd`).
-//! - `tests/python.rs`, `tests/rust.rs`: clients for Python and Rust go through every call they have.
+//! - `tests/differential.rs`: our store and etcd must respond identically to random requests ([`calls`]
+//!   generates them, [`pair`] compares). `cargo xtask etcd --calls N` runs longer. Users, roles and
+//!   permissions have a separate test ([`accounts`] generates, [`guarded`] compares).
+//! - `tests/moving.rs`: after an etcd snapshot is restored into our store, both respond identically to random
+//!   requests.
+//! - `tests/etcdctl.rs`: etcdctl commands with their expected output (`etcdctl.txt` and `auth.txt` in
+//!   `tests/e2e/etcd`).
+//! - `tests/python.rs`, `tests/rust.rs`: exercise every method of the Python and Rust clients.
 
 pub mod accounts;
 pub mod answers;

@@ -1,4 +1,4 @@
-//! What clients see when servers are killed or paused.
+//! Tests client-visible behavior when servers are killed or paused.
 
 mod deaths;
 mod leader;

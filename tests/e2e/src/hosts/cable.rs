@@ -1,4 +1,5 @@
-//! A cable with a delay between two network namespaces. It is two TAP devices, because not every kernel has netem.
+//! A link with added latency between two network namespaces. It uses two TAP devices, because not every
+//! kernel has netem.
 
 use std::{
     fs::File,
@@ -16,12 +17,12 @@ use std::{
 use anyhow::Context;
 use nix::libc::{IFF_NO_PI, IFF_TAP, IFNAMSIZ, TUNSETIFF, ioctl};
 
-/// Frames under way in one direction. More are dropped, as a router does.
+/// Maximum number of frames in flight per direction. Further frames are dropped.
 const FRAMES_MAX: usize = 4096;
-/// What the example image answers.
+/// Text in the example image's HTTP response.
 const GREETING: &[u8] = b"Hello from Kontiki";
 
-/// Carries frames until its namespaces are deleted.
+/// A link that forwards frames until its namespaces are deleted.
 pub struct Cable {
     greetings: Arc<AtomicUsize>,
 }
@@ -37,7 +38,7 @@ impl Cable {
         Ok(cable)
     }
 
-    /// How many answers of the example image have passed in clear text.
+    /// Returns the number of the example image's responses that crossed the link unencrypted.
     pub fn greetings(&self) -> usize {
         self.greetings.load(Ordering::Relaxed)
     }
@@ -58,7 +59,7 @@ impl Cable {
         thread::spawn(move || {
             for (due, frame) in receive {
                 thread::sleep(due.saturating_duration_since(Instant::now()));
-                // It fails while the cable is pulled.
+                // Writes fail while the link is down.
                 drop((&*to).write(&frame));
             }
         });

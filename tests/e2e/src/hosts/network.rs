@@ -1,4 +1,4 @@
-//! `kontiki` on several machines, each a host of a [`Bridge`].
+//! Runs `kontiki` on several hosts connected by a [`Bridge`].
 
 use std::{collections::BTreeMap, path::PathBuf, process::Command, time::Duration};
 
@@ -10,22 +10,22 @@ use harness::{
 
 use crate::hosts::cable::Cable;
 
-/// The machines, and what runs on them until this is dropped.
+/// Simulated hosts and their processes, removed on drop.
 pub struct Network {
     dir: tempfile::TempDir,
     bridge: Bridge,
     running: BTreeMap<String, Process>,
-    /// The cables with a delay.
+    /// The links with added latency.
     pub cables: Vec<Cable>,
 }
 
 impl Network {
-    /// Machines with these names, and these last bytes of their addresses in 192.0.2.0/24.
+    /// Creates hosts, each from a name and the last octet of its address in 192.0.2.0/24.
     pub fn new(machines: &[(&str, u8)]) -> anyhow::Result<Self> {
         Self::with_delay(machines, Duration::ZERO)
     }
 
-    /// The same with a delay in each direction of each cable. A packet between two machines passes two cables.
+    /// Like [`Self::new`], with a one-way delay on each link. A packet between two hosts crosses two links.
     pub fn with_delay(machines: &[(&str, u8)], delay: Duration) -> anyhow::Result<Self> {
         let dir = tempfile::Builder::new().prefix("kontiki-test-").tempdir()?;
         let (mut bridge, mut cables) = (Bridge::new()?, Vec::new());
@@ -44,17 +44,17 @@ impl Network {
         run(&format!("ip -n {machine} {arguments}"))
     }
 
-    /// Pulls the cable of a machine, or plugs it in again.
+    /// Sets a host's link up or down.
     pub fn plug(&self, machine: &str, is_in: bool) -> anyhow::Result<()> {
         run(&format!("ip link set dev {machine} {}", if is_in { "up" } else { "down" })).map(drop)
     }
 
-    /// A file or directory of the test; that with the name of a machine is its data directory.
+    /// Returns a path in the test directory. A host's name yields its data directory.
     pub fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
-    /// Runs `kontiki` on a machine to its end.
+    /// Runs `kontiki` on a host to completion and returns its output.
     pub fn run(&self, machine: &str, arguments: &str) -> anyhow::Result<String> {
         Ok(output(&mut self.kontiki(machine, arguments)?)?.trim().to_owned())
     }
@@ -66,12 +66,12 @@ impl Network {
         Ok(())
     }
 
-    /// Kills what runs on a machine.
+    /// Kills a host's `kontiki` process.
     pub fn kill(&mut self, machine: &str) -> anyhow::Result<()> {
         self.running.remove(machine).with_context(|| format!("nothing runs on {machine}"))?.kill()
     }
 
-    /// Fails unless what ran on a machine has ended.
+    /// Returns an error unless the host's process has exited.
     pub fn has_ended(&mut self, machine: &str) -> anyhow::Result<()> {
         let child = self.running.get_mut(machine).with_context(|| format!("nothing ran on {machine}"))?;
         child.has_exited()?.then_some(()).with_context(|| format!("{machine} runs"))
@@ -89,7 +89,7 @@ impl Network {
         Ok(command)
     }
 
-    /// Prints how the log of each machine ends.
+    /// Prints the tail of each host's log.
     pub fn show_logs(&self) {
         for machine in self.bridge.hosts() {
             let of_up = ["servers", "agents"].map(|kind| std::fs::read_dir(self.path(machine).join(kind)));
@@ -121,12 +121,12 @@ impl Drop for Network {
     }
 }
 
-/// Asks the cluster DNS of a node for a name.
+/// Resolves a name with a node's cluster DNS.
 pub fn look_up(machine: &str, name: &str) -> anyhow::Result<()> {
     output(Bridge::command(machine, "busybox").args(["nslookup", "-type=a", name, "10.96.0.10"])).map(drop)
 }
 
-/// The ids of the processes of a machine that have this name.
+/// Returns the PIDs of a host's processes called `name`.
 pub fn processes_named(machine: &str, name: &str) -> anyhow::Result<Vec<String>> {
     let all = run(&format!("ip netns pids {machine}"))?;
     let is_named =

@@ -1,4 +1,4 @@
-//! Backups that are made while a fault strikes: each holds the state of one moment, and a new cluster starts with it.
+//! Backups taken during a fault must be consistent snapshots from which a new cluster can start.
 
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 use crate::store_faults::calls;
 use crate::store_faults::limits::{BACKUP, BACKUPS_PAUSE};
 
-/// A command as users give it.
+/// A store CLI command line.
 #[derive(Parser)]
 struct Arguments {
     #[command(subcommand)]
@@ -25,7 +25,8 @@ async fn kontiki(words: &[&str]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Saves the state of one member after the other until it is to stop, in turn as we make images and as etcd does. Those that the fault interrupts are none.
+/// Takes snapshots from each member in turn until `stop`, alternating between our format and etcd's. Returns
+/// the files of those that completed.
 pub async fn save(members: Vec<String>, scratch: PathBuf, stop: CancellationToken) -> Vec<PathBuf> {
     let mut saved = Vec::new();
     for (number, member) in members.iter().cycle().enumerate() {
@@ -47,7 +48,7 @@ pub async fn save(members: Vec<String>, scratch: PathBuf, stop: CancellationToke
     saved
 }
 
-/// Starts a cluster with a backup and reads a range there. The revision is that of the backup.
+/// Restores a backup into a new store and reads a range. The response has the backup's revision.
 pub async fn read(backup: &Path, range: pb::RangeRequest) -> anyhow::Result<pb::RangeResponse> {
     let data_dir = backup.with_extension("restored");
     let (file, directory) = (backup.display().to_string(), data_dir.display().to_string());

@@ -1,4 +1,4 @@
-//! Faults in real processes of a store under load, and whether its clients could tell.
+//! Injects faults into real store processes under load, and checks the client histories.
 //!
 //! ```text
 //! Cluster (three processes of kontiki-store, each in a network namespace) ◄── Fault: inject, heal
@@ -6,17 +6,18 @@
 //!     │ │ └── watchers, resumed on another member when theirs breaks
 //!     │ └──── clients, each on one member: put, delete, swap, get
 //!     └────── one complete watch at the end: the log of all changes
-//! History ──► check: linearizable? nothing acknowledged lost? watches true? the same hash everywhere?
+//! History ──► check: linearizable? no acknowledged write lost? watches correct? hashes equal?
 //! ```
 //!
-//! | clients | do | judged by |
+//! | clients | operations | checked by |
 //! |---|---|---|
 //! | [`harness::store_load`] | put, delete, swap, get, watch single keys | [`run`] |
-//! | [`contender`] | take a lock with short leases, write under its protection, go silent | [`locks`] |
+//! | [`contender`] | acquire a lock with short leases, write while holding it, abandon it | [`locks`] |
 //! | [`teller`] | move money between accounts in transactions of two keys, read all of them | [`bank`] |
 //!
-//! A run that saw too little traffic before or after the fault says nothing and fails as invalid. So does one whose
-//! fault did not strike, as its [`coverage`] tells. `make test-all` runs each kind of fault with a fixed seed; `cargo xtask faults --runs N --seed S` runs them at random for as long as one likes.
+//! A run fails as invalid if it had too little traffic before or after the fault, or if its [`coverage`]
+//! shows that the fault had no effect. `make test-all` runs each fault with a fixed seed;
+//! `cargo xtask faults --runs N --seed S` runs random faults.
 
 pub mod backups;
 pub mod bank;

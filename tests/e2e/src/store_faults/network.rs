@@ -1,32 +1,32 @@
-//! A bridge with one network namespace for each member, so that members can be cut off from each other while clients,
-//! on the bridge, still reach them.
+//! A bridge with one network namespace per member. Members can be partitioned from each other while clients
+//! on the bridge still reach them.
 
 use std::net::Ipv4Addr;
 use std::process::Command;
 
 use harness::{Bridge, process::output};
 
-/// Port for clients, in every namespace.
+/// The client port of every member.
 pub const CLIENT_PORT: u16 = 2379;
-/// Port for members, in every namespace.
+/// The peer port of every member.
 pub const PEER_PORT: u16 = 2380;
 
-/// Which packets between a member and the others are dropped.
+/// The direction of peer traffic to drop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cut {
-    /// Those it gets.
+    /// Packets that the member receives.
     Incoming,
-    /// Those it sends.
+    /// Packets that the member sends.
     Outgoing,
-    /// Both.
+    /// Both directions.
     Both,
 }
 
-/// Removed when dropped.
+/// The members' network, removed on drop.
 pub struct Network(Bridge);
 
 impl Network {
-    /// Makes the bridge and the namespaces; needs root.
+    /// Creates the bridge and the namespaces. Requires root.
     pub fn new(members: usize) -> anyhow::Result<Self> {
         let mut bridge = Bridge::new()?;
         (0..members).try_for_each(|at| bridge.add(&format!("m{at}"), at as u8 + 1))?;

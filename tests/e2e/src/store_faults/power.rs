@@ -1,7 +1,8 @@
-//! A disk of one member that can lose its power: what was written and never synced is gone then, in the files of the engine, too.
+//! A disk that simulates power loss: all data that was not fsynced is lost, including in RocksDB's files.
 //!
-//! It is a file system on a file. Written pages stay in the machine's memory until somebody syncs them or they are half a minute old, so
-//! a copy of that file, taken when nobody writes any more, is what a disk would hold after a power cut.
+//! It is a loop-mounted file system. Dirty pages stay in the page cache until they are fsynced or 30 seconds
+//! old, so a copy of the backing file, taken after writes have stopped, is what a disk would hold after a
+//! power cut.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -12,17 +13,17 @@ use harness::process::output;
 
 use crate::store_faults::limits::POWERED_DISK_BYTES;
 
-/// Written and never synced, so that it must be lost.
+/// A marker that is written without fsync, and so must be lost.
 const WITNESS: &[u8] = b"nobody has synced this";
 
-/// Unmounted when dropped.
+/// A disk that can simulate power loss, unmounted on drop.
 pub struct PoweredDisk {
     place: PathBuf,
     content: PathBuf,
 }
 
 impl PoweredDisk {
-    /// Mounts an empty disk at a directory, which it makes; needs root.
+    /// Creates a directory and mounts an empty disk on it. Requires root.
     pub fn mount(place: &Path) -> anyhow::Result<Self> {
         fs::create_dir(place)?;
         let disk = Self { place: place.to_owned(), content: place.with_extension("ext4") };
@@ -32,12 +33,12 @@ impl PoweredDisk {
         Ok(disk)
     }
 
-    /// Cuts the power, and switches it on again. The member must not run.
+    /// Discards all unsynced data and remounts the disk. The member must be stopped.
     pub fn lose_power(&self) -> anyhow::Result<()> {
         let (after, witness) = (self.content.with_extension("after"), self.place.join("witness"));
         fs::write(&witness, WITNESS)?;
         output(Command::new("cp").arg("--sparse=always").args([&self.content, &after]))?;
-        // This syncs what was lost, into a file that is thrown away.
+        // Unmounting flushes the dirty pages to the old backing file, which is then replaced.
         output(Command::new("umount").arg(&self.place))?;
         fs::rename(after, &self.content)?;
         self.switch_on()?;
@@ -47,7 +48,7 @@ impl PoweredDisk {
     }
 
     fn switch_on(&self) -> anyhow::Result<()> {
-        // Nothing is written because it is time.
+        // A long commit interval prevents periodic journal flushes.
         output(Command::new("mount").args(["-o", "loop,commit=600"]).args([&self.content, &self.place]))
             .map(drop)
     }
@@ -55,12 +56,12 @@ impl PoweredDisk {
 
 impl Drop for PoweredDisk {
     fn drop(&mut self) {
-        // Who waits for the disk sees it in the list of mounts; the test has its verdict.
+        // Best effort: a failed unmount does not affect the test result.
         let _mounted = Command::new("umount").arg("-l").arg(&self.place).status();
     }
 }
 
-/// What the machine lacks for such disks, if anything.
+/// Returns a missing prerequisite of power-loss disks, if any.
 pub fn missing() -> Option<&'static str> {
     let has_loops = Path::new("/dev/loop-control").exists();
     match Command::new("mkfs.ext4").arg("-V").output() {

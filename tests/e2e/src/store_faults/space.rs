@@ -1,4 +1,4 @@
-//! A small disk for one member: a file system in memory that can be filled.
+//! A small tmpfs for one member, which tests can fill.
 
 use std::fs::{self, File};
 use std::io;
@@ -10,13 +10,13 @@ use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
 use crate::store_faults::limits::DISK_NEARLY_FULL_MIB;
 
-/// Unmounted when dropped.
+/// A size-limited tmpfs, unmounted on drop.
 pub struct SmallDisk {
     place: PathBuf,
 }
 
 impl SmallDisk {
-    /// Mounts a disk at a directory, which it makes; needs root.
+    /// Creates a directory and mounts the disk on it. Requires root.
     pub fn mount(place: &Path, size_mib: u64) -> anyhow::Result<Self> {
         fs::create_dir(place)?;
         let size = format!("size={size_mib}m");
@@ -25,7 +25,7 @@ impl SmallDisk {
         Ok(Self { place: place.to_owned() })
     }
 
-    /// Takes all space but little: less than members want to see free.
+    /// Fills the disk until its free space is below the members' threshold.
     pub fn nearly_fill(&self) -> anyhow::Result<()> {
         let leave = DISK_NEARLY_FULL_MIB << 20;
         while self.free_bytes()? > leave {
@@ -34,24 +34,25 @@ impl SmallDisk {
         Ok(())
     }
 
-    /// Takes all space that is left.
+    /// Fills the disk completely.
     pub fn fill(&self) -> anyhow::Result<()> {
         loop {
             let free = self.free_bytes()?;
             if free < BLOCK {
                 return Ok(());
             }
-            // In small steps: a failed allocation is undone, and a server would take the returned space for the end of the filling.
+            // Grow the filler file in small steps. The file system rolls back a failed allocation, and a
+            // server would mistake a large rollback for freed space.
             match self.grow(free.min(1 << 20)) {
                 Ok(()) => {}
-                // The member was faster: less is left now.
+                // The member used some of the space first.
                 Err(error) if error.kind() == io::ErrorKind::StorageFull => {}
                 Err(error) => return Err(error.into()),
             }
         }
     }
 
-    /// Gives everything back.
+    /// Frees the space that was filled.
     pub fn clear(&self) -> anyhow::Result<()> {
         Ok(fs::remove_file(self.filler())?)
     }
@@ -73,10 +74,10 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // Who waits for the memory sees it in the list of mounts; the test has its verdict.
+        // Best effort: a failed unmount does not affect the test result.
         let _mounted = Command::new("umount").arg("-l").arg(&self.place).status();
     }
 }
 
-/// What such a disk gives away at once.
+/// The allocation unit of tmpfs, in bytes.
 const BLOCK: u64 = 4096;

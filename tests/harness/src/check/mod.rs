@@ -1,4 +1,5 @@
-//! Judges what clients of a store saw. Pure: no clock, no I/O, no randomness, and nothing of ours but the words.
+//! Checkers for the histories of store clients. They are pure: no clock, I/O or randomness, and no code
+//! shared with the store.
 //!
 //! ```text
 //!  clients ──► History of calls ──► tighten (outcomes that a watch has shown) ──► linear::check ──► Verdict
@@ -8,20 +9,20 @@
 //!  holders of locks, a watch of their keys ──► lock::check_all
 //! ```
 //!
-//! | module | judges | tags |
+//! | module | checks | invariants |
 //! |---|---|---|
-//! | [`linear`] | any history against any sequential model: Wing and Gong's search with Lowe's memory | S4 |
-//! | [`kv`] | the model: one revision per change, answers carry revisions | S1, S7 |
+//! | [`linear`] | any history against any sequential model: Wing and Gong's search with Lowe's memoization | S4 |
+//! | [`kv`] | the model: one revision per change, responses carry revisions | S1, S7 |
 //! | [`bank`] | the model, and the log of changes, for transactions over two keys | S1, S5, S7 |
-//! | [`log`] | the order of changes; what was acknowledged is in it; past states | S1, S4, S5 |
+//! | [`log`] | the order of changes, the presence of acknowledged writes, past states | S1, S4, S5 |
 //! | [`watch`] | ordered, unique, atomic, reliable, resumable, bookmarkable, filtered, with true previous values | W1-W13 |
-//! | [`lock`] | one holder at a time, tokens that grow, writes by holders only, leases that last | L1, L3 |
+//! | [`lock`] | mutual exclusion, increasing tokens, writes only by holders, no early lease expiry | L1, L3 |
 //!
-//! A call without an answer may have happened at any time after it was made, or never. The search allows for both;
-//! [`kv::tighten`] first settles those whose effect was seen. The search has a budget of steps: a history that exhausts
-//! it is not accepted.
+//! An operation without a response may have taken effect at any time after its invocation, or never. The
+//! search allows for both, after [`kv::tighten`] has resolved those whose effect was observed. A history that
+//! exceeds the search's step limit is rejected.
 //!
-//! The checkers are checked: `tests/scripts` holds good histories that must pass and bad ones that must not.
+//! `tests/scripts` tests the checkers with valid histories that must pass and invalid ones that must fail.
 
 pub mod bank;
 pub mod kv;

@@ -1,4 +1,5 @@
-//! Store clients and watchers that record their history for [`crate::check`], in real and in simulated clusters.
+//! Store clients and watchers that record their history for [`crate::check`], in real and in simulated
+//! clusters.
 
 pub mod limits;
 pub mod requests;

@@ -28,7 +28,8 @@ pub fn get(key: Bytes) -> pb::RequestOp {
     pb::RequestOp { request: Some(Request::RequestRange(pb::RangeRequest { key, ..Default::default() })) }
 }
 
-/// Writes a key if it was last modified at revision `expected`, and otherwise reads it. An absent key has revision 0.
+/// Writes a key if it was last modified at revision `expected`, and otherwise reads it. An absent key has
+/// revision 0.
 pub fn swap(key: Bytes, expected: i64, value: Bytes) -> pb::TxnRequest {
     pb::TxnRequest {
         compare: vec![equals(key.clone(), TargetUnion::ModRevision(expected))],

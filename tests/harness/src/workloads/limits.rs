@@ -1,36 +1,39 @@
-//! Bounds, and how long the cluster may take.
+//! Limits and deadlines of the cluster workloads.
 
 use std::time::Duration;
 
-/// Findings of one check that are kept. More of them rarely have another cause.
+/// Maximum number of findings kept per check. Further ones usually have the same cause.
 pub(crate) const FINDINGS_PER_CHECK_MAX: u64 = 20;
-/// Entries that each writer of the ledger keeps before it deletes the oldest.
+/// The number of entries that each ledger writer keeps before deleting its oldest.
 pub(crate) const ENTRIES_MAX: usize = 4;
-/// How often the checks that depend on time are made.
+/// Interval between time-based checks.
 pub(crate) const TICK: Duration = Duration::from_secs(1);
-/// How often the Leases of the leaders are read.
+/// Interval between reads of the leader election Leases.
 pub(crate) const TERMS_PERIOD: Duration = Duration::from_secs(10);
-/// Pause before a watch is opened again. It is short, so that a server is asked in its first moments.
+/// Pause before reopening a watch. It is short, so that a restarted server is tested right after startup.
 pub(crate) const REWATCH_PAUSE: Duration = Duration::from_millis(250);
-/// A watch that may use any server moves on after this much silence.
+/// Idle timeout after which a watch moves to another server.
 pub(crate) const WATCH_IDLE_MAX: Duration = Duration::from_secs(20);
-/// A server that is cut off from its peers must have ended a watch after this time (C7).
+/// Deadline for a server partitioned from its peers to close its watches (C7).
 pub(crate) const ISOLATED_WATCH_MAX: Duration = Duration::from_secs(20);
-/// A dead node leaves the endpoints within 10 s. This adds slack, and stays well below the expiry of its Lease.
+/// Deadline for removing a dead node's endpoints. Removal should take at most 10 s. The deadline adds a
+/// margin, but stays well below the node's Lease duration.
 pub(crate) const DEAD_ENDPOINTS_MAX: Duration = Duration::from_secs(20);
-/// Time without faults in which two pods may show the same address: after a reboot, their statuses are written one by one.
+/// How long two pods may report the same IP, counting only fault-free time. Brief conflicts are expected,
+/// because pod statuses are updated one by one after a node reboots.
 pub(crate) const SHARED_POD_ADDRESS_MAX: Duration = Duration::from_secs(30);
 /// How old a report about a node's runtime may be when it arrives.
 pub(crate) const REPORT_AGE_MAX: Duration = Duration::from_secs(10);
 /// How long a pod that has succeeded is remembered.
 pub(crate) const SUCCEEDED_MEMORY: Duration = Duration::from_secs(1800);
-/// Upstream taints one node of a zone for eviction in this time.
+/// Upstream's interval between eviction taints within a zone.
 pub(crate) const EVICTION_PERIOD: Duration = Duration::from_secs(10);
-/// Taints at once: one for the rate limiter, one for a new leader's, and one whose write was delayed.
+/// Allowed burst of taints: one from the rate limiter, one from a new leader's limiter, and one delayed
+/// write.
 pub(crate) const EVICTION_BURST: u64 = 3;
 /// Time that the controller gets to notice that it must halt evictions.
 pub(crate) const EVICTION_HALT_DELAY: Duration = Duration::from_secs(15);
-/// Upstream slows down in larger zones, and halts in those up to this size.
+/// Upstream halts evictions in unhealthy zones up to this size, and slows them in larger ones.
 pub(crate) const SMALL_ZONE_NODES_MAX: usize = 50;
-/// After a fault, leaders may still change and calls may still end with unknown outcome for this long.
+/// How long after a fault leaders may still change and requests may still have unknown outcomes.
 pub(crate) const AFTERMATH: Duration = Duration::from_secs(30);

@@ -7,9 +7,10 @@ use crate::workloads::Options;
 
 /// The image of all pods.
 pub const IMAGE: &str = "docker.io/library/kontiki-hello:1";
-/// The namespace of most workloads. The names of all others begin with it.
+/// The namespace of most workloads, and the prefix of the other workload namespaces.
 pub const NAMESPACE: &str = "load";
-/// Services in [`NAMESPACE`] that answer HTTP on port 80 throughout. The pods of the second are replaced by rollouts all the time.
+/// Services in [`NAMESPACE`] that serve HTTP on port 80 for the whole run. The second is under continuous
+/// rollout.
 pub const SERVICES: [&str; 2] = ["steady", "rolled"];
 
 pub(crate) const LEDGER_NAMESPACE: &str = "load-ledger";
@@ -60,7 +61,7 @@ impl Kind {
         Target::new(self.resource(), namespace, name)
     }
 
-    /// An object of this kind, with these fields beside its name.
+    /// Builds an object of this kind from a name and additional fields.
     pub fn manifest(self, name: &str, mut fields: Value) -> Value {
         fields["apiVersion"] = self.resource().api_version().into();
         fields["kind"] = self.name.into();

@@ -1,18 +1,19 @@
-//! Workloads for a whole cluster, and the invariants that must hold while faults strike it.
+//! Cluster-wide workloads, and the invariants that must hold during fault injection.
 //!
-//! The seeded simulation and the test of real processes both use this module. They own the cluster and the faults; this module knows only
-//! one client for each server, tokio's time and a seed, so a simulated run repeats exactly.
+//! Both the seeded simulation and the real-process test use this module. The caller owns the cluster and
+//! injects the faults. This module depends only on one client per server, tokio's clock and a seed, so
+//! simulated runs are deterministic.
 //!
 //! ```text
 //!   work/      one task for each workload   --- calls --->   servers
 //!   follow     one task for each watch      <-- changes --   servers
 //!      |                                                        ^
 //!      v                                                        | faults
-//!   Monitor -> invariants/ (pure) -> findings     <--------  the caller: what runs on the nodes, which faults are in force
+//!   Monitor -> invariants/ (pure) -> findings     <--------  the caller: running pods and active faults
 //! ```
 //!
-//! A call that fails may still take effect, also much later. No check draws a conclusion from such a call. Watches of different
-//! resources are not in step, so checks compare revisions and never the order of arrival.
+//! A failed request may still take effect, even much later, so no check relies on its outcome. Watches of
+//! different resources are not synchronized, so checks compare revisions rather than arrival order.
 
 mod follow;
 mod invariants;

@@ -1,4 +1,4 @@
-//! The few fields that checks read, of objects of any kind. Skipping all others keeps a simulated run cheap.
+//! The subset of object fields that the checks read. Skipping the others keeps simulations fast.
 
 use std::collections::BTreeMap;
 
@@ -46,7 +46,7 @@ pub(crate) struct Spec {
     pub pod_cidrs: Vec<String>,
     pub taints: Option<Vec<Taint>>,
     pub lease_transitions: i64,
-    /// The value of a Thing.
+    /// The counter in a `Thing` custom resource.
     pub count: u64,
 }
 
@@ -119,12 +119,12 @@ impl Object {
         self.metadata.labels.get(key).map_or("", String::as_str)
     }
 
-    /// The UID of its first owner, or nothing.
+    /// Returns the UID of the first owner, or an empty string.
     pub fn owner(&self) -> &str {
         self.metadata.owner_references.first().map_or("", |owner| owner.uid.as_str())
     }
 
-    /// The condition, if it is true.
+    /// Returns the condition of type `kind` if its status is `True`.
     pub fn condition(&self, kind: &str) -> Option<&Condition> {
         self.status.conditions.iter().flatten().find(|one| one.kind == kind && one.status == "True")
     }
@@ -133,7 +133,7 @@ impl Object {
         self.metadata.deletion_timestamp.is_some()
     }
 
-    /// Whether a pod has neither ended nor been deleted.
+    /// Whether a pod is neither finished nor terminating.
     pub fn is_active(&self) -> bool {
         !self.is_terminating() && !matches!(self.status.phase.as_str(), "Succeeded" | "Failed")
     }
@@ -142,14 +142,14 @@ impl Object {
         self.is_active() && self.condition("Ready").is_some()
     }
 
-    /// Whether a node has a taint that evicts its pods because it is lost.
+    /// Whether a node has the `unreachable` or `not-ready` taint with effect `NoExecute`.
     pub fn is_tainted(&self) -> bool {
         let keys = ["node.kubernetes.io/unreachable", "node.kubernetes.io/not-ready"];
         let mut taints = self.spec.taints.iter().flatten();
         taints.any(|taint| taint.effect == "NoExecute" && keys.contains(&taint.key.as_str()))
     }
 
-    /// Whether a Deployment or StatefulSet has exactly the pods that it asks for, all ready.
+    /// Whether a Deployment or StatefulSet has exactly its desired replicas, all updated and ready.
     pub fn is_rolled_out(&self) -> bool {
         let status = &self.status;
         status.observed_generation == self.metadata.generation

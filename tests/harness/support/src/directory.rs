@@ -5,7 +5,8 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// Lists `path` and everything below it, each with a hash of its content, mode, owner and time of last change.
+/// Lists `path` and everything below it, each with a hash of its content, mode, owner and time of last
+/// change.
 pub fn directory_state(path: &Path) -> Vec<(PathBuf, u64)> {
     let metadata = fs::symlink_metadata(path).expect("the path exists");
     let content = metadata.is_file().then(|| fs::read(path).expect("the file is readable"));

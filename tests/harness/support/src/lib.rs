@@ -1,6 +1,6 @@
-//! What the tests of all packages share: skipping, finding tools, and fuzzing.
+//! Test utilities for all packages: skipping tests, finding tools, and fuzzing.
 //!
-//! It depends on none of our packages, so that each of them can use it.
+//! This crate depends on no other workspace package, so any package can use it.
 
 mod directory;
 mod machine;

@@ -1,9 +1,10 @@
-//! What a test needs of the machine, and what happens when that is missing.
+//! Finds test tools, and skips tests whose prerequisites are missing.
 
 use std::io::Write;
 use std::path::PathBuf;
 
-/// What may be missing in CI, and why. Tools do not belong here: `make test` installs them.
+/// Prerequisites that may be missing in CI, with the reason. Tools do not belong here: `make test` installs
+/// them.
 const MAY_BE_MISSING_IN_CI: &[(&str, &str)] = &[
     ("IPv6", "the kernel may be built or started without it"),
     ("loop devices", "the kernel may be built without them"),
@@ -19,7 +20,8 @@ const MAY_BE_MISSING_IN_CI: &[(&str, &str)] = &[
 ///
 /// # Panics
 ///
-/// With `CI=true`, unless `what` is on the short list in this file: a green run must mean that the tests ran.
+/// Panics if `CI=true` and `what` is not on this file's allowlist, because a passing CI run must mean that
+/// the tests ran.
 #[track_caller]
 pub fn skip(what: &str) {
     let in_ci = std::env::var_os("CI").is_some_and(|value| value == "true");

@@ -1,34 +1,34 @@
-//! The time of day as a member sees it.
+//! A member's simulated wall clock.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use tokio::time::Instant;
 
-/// What a clock that is right says whenever a member starts: each restart sets it back to where it began.
+/// The time that an accurate clock shows whenever a member starts. Each restart resets it.
 pub const START_UNIX_MS: u64 = 1_700_000_000_000;
 
-/// A member's clock, which may be wrong.
+/// A wall clock with offset and drift.
 #[derive(Debug, Default)]
 pub struct Clock {
-    /// How far it is ahead of one that is right, or behind.
+    /// The offset from the accurate time. Negative if the clock is behind.
     ahead_ms: AtomicI64,
-    /// How much it gains in a second, or loses.
+    /// The drift in milliseconds per second.
     gain_ms: i64,
 }
 
 impl Clock {
-    /// A clock that begins wrong and goes wrong.
+    /// Creates a clock with an initial offset and a drift per second.
     pub fn new(ahead_ms: i64, gain_ms: i64) -> Self {
         Self { ahead_ms: AtomicI64::new(ahead_ms), gain_ms }
     }
 
-    /// Sets it forward, or back.
+    /// Steps the clock forward or back by `by_ms`.
     pub fn set(&self, by_ms: i64) {
         self.ahead_ms.fetch_add(by_ms, Ordering::Relaxed);
     }
 
-    /// For a member that starts now.
+    /// Returns the time source for a member that starts now.
     pub fn start(self: &Arc<Self>) -> store::clock::Clock {
         let (clock, started) = (self.clone(), Instant::now());
         Arc::new(move || {

@@ -1,26 +1,27 @@
-//! Whole clusters of the store in one process, on one thread, from one seed.
+//! Deterministic single-threaded simulation of store clusters.
 //!
 //! ```text
 //!  seed ──► plan: how many members, which faults when
 //!             │
 //!             ▼
-//!  run: turmoil steps every host by a millisecond ──► strike, mend, restart
+//!  run: turmoil steps every host by a millisecond ──► inject faults, heal, restart
 //!    hosts m1..m7: Server on SimDisk, MemoryEngine, simulated connections ──► observer ─┐
 //!    host clients: puts, swaps, deletes, ranges, leases, watches, compactions, orders ──┤
 //!                                                                                      ▼
 //!                                         ledger: trace, coverage, invariants (one file each)
 //! ```
 //!
-//! The product runs as it is: the gRPC of members and clients, openraft, the log, the state machine, the watches. Replaced are the
-//! disk of the log, the engine below the state, connections, threads that may block, clocks and randomness (the crate `mad-turmoil`
-//! stands in for the system's). So the same seed gives the same run: the same trace, hashed, which a test compares.
+//! The production code runs unchanged: peer and client gRPC, openraft, the log, the state machine and
+//! watches. The log's disk, the storage engine, connections, blocking threads, clocks and randomness are
+//! simulated (the last two by `mad-turmoil`). A seed therefore always produces the same trace, which a test
+//! verifies by its hash.
 //!
-//! A failing seed names the command that replays it. A run in which too few calls were answered says nothing and is counted as
+//! A failing seed prints the command that replays it. A run with too few successful requests counts as
 //! invalid.
 //!
-//! What is not simulated: RocksDB itself; the files of images on their way between members, and who a member is, which lie on
-//! a real disk; time lost by a member that stands still (its timers go on, though it neither reads, writes nor hears); the retransmission
-//! of TCP, in whose place a link either delivers late or breaks the connection.
+//! Not simulated: RocksDB; snapshot files in transit and member identity files, which use a real disk;
+//! process pauses (a stalled member does no I/O, but its timers keep running); and TCP retransmission (a link
+//! either delays data or breaks the connection).
 
 pub mod clock;
 pub mod cluster;

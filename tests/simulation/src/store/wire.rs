@@ -12,7 +12,7 @@ use tonic::transport::server::Connected;
 use tonic::transport::{Channel, Endpoint};
 use turmoil::net::{TcpListener, TcpStream};
 
-/// Makes a channel over the simulated network; what `raft::Environment` takes.
+/// Creates a channel over the simulated network, for use in `raft::Environment`.
 pub fn dial(endpoint: Endpoint) -> Channel {
     endpoint.connect_with_connector_lazy(tower::service_fn(|uri: Uri| async move {
         let (host, port) = (uri.host().unwrap_or_default().to_owned(), uri.port_u16().unwrap_or(80));
@@ -20,7 +20,7 @@ pub fn dial(endpoint: Endpoint) -> Channel {
     }))
 }
 
-/// The connections that come to a port of this host.
+/// Accepts connections on a port of the current host.
 pub async fn incoming(port: u16) -> io::Result<impl Stream<Item = io::Result<Wire>>> {
     let listener = TcpListener::bind(("0.0.0.0", port)).await?;
     Ok(futures::stream::unfold(listener, |listener| async move {
@@ -29,7 +29,7 @@ pub async fn incoming(port: u16) -> io::Result<impl Stream<Item = io::Result<Wir
     }))
 }
 
-/// A simulated connection as the server takes it.
+/// Adapts a simulated TCP stream for tonic's server.
 pub struct Wire(TcpStream);
 
 impl Connected for Wire {

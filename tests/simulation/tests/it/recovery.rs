@@ -1,4 +1,4 @@
-//! The recovery runs of the simulation of a whole cluster.
+//! Tests for the cluster simulation's recovery mode.
 
 use crate::simulate;
 
@@ -46,7 +46,8 @@ mod extended {
         assert!(printed.contains("servers replaced"), "{printed}");
     }
 
-    // Any change to the cluster shifts the seeds. These operations keep each search short even then.
+    // Any change to the cluster alters which seeds trigger a bug. Restricting the operations keeps each
+    // search short.
     bugs! {
         simulation_tests::RECOVERY_BUGS, 32;
         a_lost_store_founds_an_empty_cluster: R1 from 0 with "--recovery --steps 4 --operations write,scale,lose-server-disk",

@@ -1,4 +1,4 @@
-//! The simulation of the store.
+//! Tests for the store simulation.
 
 use crate::reports;
 
@@ -44,7 +44,7 @@ mod extended {
         check_seeds([8008, 10_341, 50_007, 103_220]);
     }
 
-    /// Eight seeds for each test, so that they share the processors.
+    /// Defines tests of eight seeds each, so that they run in parallel.
     macro_rules! parts {
         ($($name:ident: $first:literal,)*) => { $(#[test] fn $name() { check_seeds(($first..).take(8)) })* };
     }

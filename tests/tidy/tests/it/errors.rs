@@ -15,7 +15,7 @@ fn string_errors(tokens: &[Token<'_>]) -> Vec<(usize, bool)> {
     let mut found = Vec::new();
     // For each open brace, whether its members are public without `pub`.
     let mut scopes = Vec::new();
-    // The start of the current item or field, and the brackets open since then.
+    // The start of the current item or field, and the bracket depth within it.
     let (mut start, mut depth) = (0, 0);
     for (at, token) in tokens.iter().enumerate() {
         let (head, rest) = (&tokens[start..at], &tokens[at..]);
@@ -34,7 +34,7 @@ fn string_errors(tokens: &[Token<'_>]) -> Vec<(usize, bool)> {
                 scopes.pop();
                 (start, depth) = (at + 1, 0);
             }
-            // A shift in a constant unbalances the brackets.
+            // A shift operator in a constant looks like unbalanced angle brackets.
             ";" if depth == 0 || has(&["="]) && !has(&["fn"]) => (start, depth) = (at + 1, 0),
             "," if depth == 0 && !has(&["where"]) => start = at + 1,
             _ => depth += nesting(tokens, at),

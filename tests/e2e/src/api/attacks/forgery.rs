@@ -1,7 +1,8 @@
-//! Invariant C8: permissions on ConfigMaps and Leases never reach what the cluster takes authority from.
+//! Invariant C8: permissions on ConfigMaps and Leases never grant control over data that the cluster trusts.
 //!
-//! The targets do not come from the table of protected data. They are the objects that components asked for by name according to the
-//! audit log, and all that they created. So a feature that reads a new object fails this test until the table covers it.
+//! The test finds its attack targets independently of the server's table of protected objects. It attacks
+//! every object that cluster components created or, according to the audit log, requested by name. A feature
+//! that reads a new object therefore fails this test until the object is added to the table.
 
 use std::{collections::BTreeSet, fs, process::Command};
 
@@ -50,7 +51,7 @@ fn permissions_on_config_maps_and_leases_change_no_trust_route_or_node() -> anyh
     }
     attempts(&attacker, &all)?;
 
-    // The server has reread the Leases by the time that it has renewed its own.
+    // Once the server has renewed its own Lease, it has also reread the other Leases.
     let renewal =
         || cluster.kubectl_line("-n kube-system get lease kontiki-server-1 -o jsonpath={.spec.renewTime}");
     let last = renewal()?;
@@ -68,7 +69,7 @@ fn permissions_on_config_maps_and_leases_change_no_trust_route_or_node() -> anyh
     attempts(&attacker, &[("readmit the node", delete, Body::None, 403)])
 }
 
-/// The default audit policy omits reads.
+/// Restarts the server with an audit policy that records reads, which the default policy omits.
 fn restart_auditing_reads(cluster: &Cluster) -> anyhow::Result<Process> {
     let resources = json!([{"group": "", "resources": ["configmaps"]}, {"group": "coordination.k8s.io"}]);
     let rules = json!([{"level": "Metadata", "resources": resources}]);
@@ -96,18 +97,21 @@ fn targets(cluster: &Cluster) -> anyhow::Result<BTreeSet<Target>> {
             all.extend(Target::new(object["resource"] == "leases", object));
         }
     }
-    // These do not exist, so finding them shows that the reads of controllers and nodes are recorded.
+    // These objects do not exist, so their presence in the audit log proves that reads by controllers and
+    // nodes are recorded.
     for name in ["address-pools", "kube-dns", "kontiki-remote-nodes"] {
         ensure!(all.iter().any(|target| target.name == name), "no read of {name} among {all:?}");
     }
-    // Lists name no object, and the server's own reads are not audited.
+    // Add the stored objects too, because list requests name no object and the server's own reads are not
+    // audited.
     let stored = cluster.get(&["configmaps,leases", "--all-namespaces"])?;
     let stored = stored["items"].as_array().into_iter().flatten();
     all.extend(stored.filter_map(|object| Target::new(object["kind"] == "Lease", &object["metadata"])));
     Ok(all)
 }
 
-/// What the cluster trusts and how the node routes. Fails unless the node is ready and authorized.
+/// Captures the cluster's trust configuration and the node's routes. Fails unless the node is ready and
+/// authorized.
 fn state(cluster: &Cluster, node: &User<'_>) -> anyhow::Result<[String; 5]> {
     cluster.kubectl_line(&format!("wait node/{NODE} --for=condition=Ready --timeout=0"))?;
     ensure!(node.get("/api/v1/services")?.code == 200, "the node has lost its permissions");
@@ -122,7 +126,7 @@ fn state(cluster: &Cluster, node: &User<'_>) -> anyhow::Result<[String; 5]> {
     ])
 }
 
-/// Objects that the attacker may create, and that readers of whole namespaces must ignore.
+/// Objects that the attacker may create and that components listing the whole namespace must ignore.
 fn lookalikes() -> Vec<Attempt<'static>> {
     let annotations = json!({api::identity::CERTIFIED_ADDRESSES: FOREIGN_ADDRESS});
     let lease = json!({"metadata": {"name": "add-on", "annotations": annotations}});
@@ -171,7 +175,7 @@ impl Target {
             if !self.is_lease {
                 all.push((format!("PUT {path}"), Body::Object(forged.clone())));
             }
-            // This one may be deleted, because a controller publishes it again.
+            // Deleting `kube-root-ca.crt` is allowed, because a controller recreates it.
             if self.name != "kube-root-ca.crt" {
                 let owner = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "gone", "uid": "gone"});
                 all.extend([

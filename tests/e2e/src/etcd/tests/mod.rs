@@ -1,4 +1,4 @@
-//! Other people's clients, and etcd itself, beside our store.
+//! Compatibility tests against etcd and its clients.
 
 mod differential;
 mod etcdctl;

@@ -1,4 +1,4 @@
-//! The checkers are checked: good histories pass, bad ones do not.
+//! Tests the checkers: valid histories pass, and invalid ones fail.
 
 use crate::check::kv::Store;
 use crate::check::linear::{self, Verdict};

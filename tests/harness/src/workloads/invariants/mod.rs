@@ -1,4 +1,5 @@
-//! What must hold, one file for each subject. All of it is pure: times are passed in, as the time since the run began.
+//! The cluster invariants, one per file. All checks are pure: callers pass in times relative to the start of
+//! the run.
 
 pub(crate) mod addresses;
 pub(crate) mod budget;
@@ -11,7 +12,7 @@ pub(crate) mod quota;
 pub(crate) mod reads;
 pub(crate) mod runtimes;
 
-/// An error says how the invariant was broken.
+/// The result of a check. An error describes the violation.
 pub(crate) type Verdict = Result<(), String>;
 
 pub(crate) fn require(holds: bool, otherwise: impl FnOnce() -> String) -> Verdict {

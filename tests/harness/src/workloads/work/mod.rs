@@ -1,4 +1,4 @@
-//! The workloads. Each goes round until the run stops, and ends only when the cluster has done all that it asked for.
+//! The workloads. Each loops until the run stops, and exits only once the cluster has completed its requests.
 
 pub(crate) mod apps;
 pub(crate) mod ledger;

@@ -1,4 +1,4 @@
-//! Prints the store's history after a loud run.
+//! Prints the store's history after a run with `--loud`.
 
 use futures::StreamExt;
 use kontiki::simulation::engine::{Cluster, log::running};
@@ -6,7 +6,8 @@ use store_client::{KeyRange, Kv, Revision, Watch, WatchMessage};
 
 use crate::limits::SAMPLE_MS;
 
-/// Prints every change that the most advanced server has applied. It runs after the run, which it would otherwise change.
+/// Prints every change that the most up-to-date server has applied. Call it after the run, because it would
+/// affect the run.
 pub fn history(cluster: &mut Cluster) {
     let stores = cluster.servers.iter().filter_map(|server| Some((server.host, server.store()?)));
     let Some((host, store)) = stores.max_by_key(|(_, store)| store.revision().0) else { return };

@@ -1,10 +1,11 @@
-//! What is committed stays: every member applies the same command at an index, each once in a life and in order.
+//! State machine safety: all members apply the same command at each index, in order and once per process
+//! lifetime.
 
 use std::collections::{BTreeMap, HashMap};
 
 use raft::ObservedEntry;
 
-/// All commands anybody applied.
+/// The commands that any member has applied.
 #[derive(Default)]
 pub struct Committed {
     commands: BTreeMap<u64, (u64, u32)>,
@@ -12,7 +13,7 @@ pub struct Committed {
 }
 
 impl Committed {
-    /// A member applies a command.
+    /// Records and checks a command that a member applied.
     pub fn applied(&mut self, member: usize, command: ObservedEntry) -> Result<(), String> {
         let index = command.index.0;
         let found = (command.term.0, command.digest);
@@ -27,12 +28,12 @@ impl Committed {
         Ok(())
     }
 
-    /// A member begins anew, from wherever its state is.
+    /// Records a restart, after which the member may reapply commands.
     pub fn restarted(&mut self, member: usize) {
         self.reached.remove(&member);
     }
 
-    /// How many commands were applied.
+    /// Returns the number of distinct applied commands.
     pub fn count(&self) -> u64 {
         self.commands.len() as u64
     }

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-/// Who led when, as anybody heard.
+/// The leader of each term, as observed by any member.
 #[derive(Default)]
 pub struct Leaders {
     by_term: BTreeMap<u64, u64>,
 }
 
 impl Leaders {
-    /// Somebody has heard that a member leads a term.
+    /// Records that `member` leads `term`. Fails if the term has another leader.
     pub fn leads(&mut self, term: u64, member: u64) -> Result<(), String> {
         match *self.by_term.entry(term).or_insert(member) {
             known if known == member => Ok(()),

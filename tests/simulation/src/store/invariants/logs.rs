@@ -1,22 +1,22 @@
-//! Log matching: two logs that have an entry in common are the same up to there.
+//! Log matching: if two logs share an entry, they are identical up to that entry.
 //!
-//! Each entry is compared with what anybody ever held under its index and term: the same content, after the same entry. By
-//! induction that is the whole log before it.
+//! Each entry must have the same content and the same predecessor as every other entry with its index and
+//! term. By induction, this covers the whole prefix.
 
 use std::collections::{BTreeMap, HashMap};
 
 use raft::ObservedEntry;
 
-/// All entries anybody ever held, and each member's log.
+/// All entries ever appended, and each member's current log.
 #[derive(Default)]
 pub struct Logs {
-    /// Index and term; digest, and the term of the entry before if that is known.
+    /// Maps (index, term) to the entry's digest and, if known, the previous entry's term.
     entries: HashMap<(u64, u64), (u32, Option<u64>)>,
     members: HashMap<usize, BTreeMap<u64, u64>>,
 }
 
 impl Logs {
-    /// A member takes an entry.
+    /// Records and checks an entry that a member appended.
     pub fn appended(&mut self, member: usize, entry: ObservedEntry) -> Result<(), String> {
         let (index, term) = (entry.index.0, entry.term.0);
         let log = self.members.entry(member).or_default();
@@ -39,15 +39,16 @@ impl Logs {
         }
     }
 
-    /// A member drops everything from an index on.
+    /// Records that a member truncated its log at index `from`.
     pub fn truncated(&mut self, member: usize, from: u64) {
         self.members.entry(member).or_default().split_off(&from);
     }
 
-    /// A member lost its log, or some of its end, as far as we know.
+    /// Forgets a member's log, because it may have lost some or all of its entries.
     pub fn forgotten(&mut self, member: usize) {
-        // What survived a crash is a prefix; an entry that is appended next replaces what is behind it. But a truncation may
-        // have been undone, so nothing is known of the entry before.
+        // A crash leaves a prefix of the log, and the next append overwrites any recorded entries after that
+        // prefix. However, the crash may also have undone a truncation, so the predecessor of the next
+        // appended entry is unknown.
         self.members.remove(&member);
     }
 }

@@ -1,4 +1,4 @@
-//! What must hold, one file each. Most are checked with every event; those that need the whole run, at its end.
+//! The store invariants, one per file. Most are checked on every event; the rest at the end of a run.
 
 pub mod committed;
 pub mod convergence;

@@ -1,4 +1,4 @@
-//! The user's namespace: what the user does to it, and the check that nothing else changes it.
+//! User operations on the test namespace, and a check that nothing else modifies it.
 
 use std::collections::BTreeMap;
 
@@ -20,11 +20,11 @@ pub const VOLUMES: &str = "persistentvolumes";
 const NAMESPACES: &str = "namespaces";
 /// The resources that only the user writes.
 pub const WRITTEN: [&str; 3] = [CONFIG_MAPS, SECRETS, STATEFUL_SETS];
-/// The StatefulSet whose claims are deleted with their replicas. The other one retains them.
+/// The StatefulSet whose claims are deleted with their replicas. The other StatefulSet retains its claims.
 const OWNER: &str = "cache";
 pub const SETS: [&str; 2] = [OWNER, "db"];
 
-/// The data or the replicas of objects, by resource and name.
+/// Each object's data or replica count, keyed by resource and name.
 pub type Contents = BTreeMap<(&'static str, String), String>;
 
 /// The namespace, its objects and all PersistentVolumes.
@@ -90,7 +90,7 @@ pub fn contents(resource: &'static str, objects: &[Value]) -> Contents {
 }
 
 impl Recovery {
-    /// Reads the objects, which must be as expected.
+    /// Reads the objects and checks that they match the expected contents.
     pub(super) fn read_objects(&mut self) -> Result<()> {
         for resource in [NAMESPACES, CONFIG_MAPS, SECRETS, STATEFUL_SETS, CLAIMS, VOLUMES] {
             let list = self.get(&collection(resource))?;
@@ -156,7 +156,7 @@ impl Recovery {
         self.expected.clear();
         self.delete(NAMESPACES, NAMESPACE)?;
         let (server, path) = (self.any_member(), format!("{}/{NAMESPACE}", collection(NAMESPACES)));
-        // It remains for as long as a node with one of its pods is down.
+        // The namespace keeps terminating while any node that hosts one of its pods is down.
         for _ in 0..SETTLE_MS / RETRY_MS {
             self.cluster.pass(RETRY_MS)?;
             if self.request(server, "GET", &path, &Value::Null)?.0 == 404 {

@@ -1,10 +1,10 @@
-//! Which operations a seed combines. Pure.
+//! Selects the operations of a seed, without side effects.
 
 use clap::ValueEnum;
 use rand::Rng;
 use rand::rngs::StdRng;
 
-/// An action of a user or an operator, or a fault. It is skipped if the cluster's state does not allow it.
+/// A user action, operator action or fault. Skipped if the cluster's state does not allow it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Operation {
     /// Write a ConfigMap and a Secret.
@@ -21,7 +21,7 @@ pub enum Operation {
     Undelete,
     UndeleteVolume,
     Rollback,
-    /// Create a PersistentVolume for data that has none.
+    /// Create a PersistentVolume for orphaned volume data.
     RecoverVolume,
     Backup,
     /// Restore a backup on one server, then start the others with their old data.
@@ -30,10 +30,10 @@ pub enum Operation {
     Leave,
     /// Start a rotation of the encryption key, which continues during later operations.
     Rotate,
-    /// Wait for that rotation to complete.
+    /// Wait for the encryption key rotation to complete.
     FinishRotation,
     Wait,
-    /// Take the disk snapshots that later reverts return to.
+    /// Take disk snapshots for later revert operations.
     Snapshot,
     RestartServer,
     /// Start a server without its store, or on an empty disk.
@@ -50,7 +50,8 @@ pub enum Operation {
 }
 
 impl Operation {
-    /// The percentage of seeds that use the operation, and its weight in those. Expensive operations are in fewer seeds.
+    /// Returns the percentage of seeds that enable the operation, and its weight when enabled. Expensive
+    /// operations are enabled in fewer seeds.
     fn frequency(self) -> (u32, usize) {
         match self {
             Self::Scale => (100, 2),
@@ -67,12 +68,13 @@ impl Operation {
     }
 }
 
-/// How many servers found the cluster of a batch.
+/// Returns the number of initial servers for a batch.
 pub fn founders(batch: u64) -> usize {
     if batch % 5 == 1 { 3 } else { 1 }
 }
 
-/// The operations that a seed draws from, repeated by weight. A subset makes long chains of related operations likely ("swarm testing").
+/// Selects a random subset of operations for a seed, each repeated according to its weight. Using a subset
+/// makes long chains of related operations likely ("swarm testing").
 pub fn operations(chance: &mut StdRng) -> Vec<Operation> {
     let repeat = |operation: &Operation| {
         let (percent, weight) = operation.frequency();

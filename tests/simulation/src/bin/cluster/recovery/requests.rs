@@ -31,7 +31,8 @@ impl Recovery {
         self.require("PATCH", &path, object).map(drop)
     }
 
-    /// A request to any member, which must succeed. An object to delete may be gone already.
+    /// Sends a request to a random member and requires success. Deleting an object that no longer exists
+    /// counts as success.
     pub(super) fn require(&mut self, method: &str, path: &str, body: &Value) -> Result<Value> {
         let server = self.any_member();
         let (code, body) = self.request(server, method, path, body)?;
@@ -70,7 +71,8 @@ impl Recovery {
         }
     }
 
-    /// Polls a future on the clients' host while time passes. The inner error is its own, or a timeout.
+    /// Polls a future on the client host while advancing simulated time. The inner error is the future's
+    /// error or a timeout.
     pub(super) fn drive<T>(
         &mut self,
         within_ms: u64,

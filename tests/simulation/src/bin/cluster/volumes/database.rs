@@ -20,7 +20,7 @@ pub const FILES: [&str; 2] = ["log", "table"];
 /// The numbers in [`FILES`], or 0 for a missing file.
 pub type Content = [u64; 2];
 
-/// The application. Clones share their state.
+/// The simulated database. Clones share state.
 #[derive(Clone)]
 pub struct Database {
     pub directory: PathBuf,
@@ -95,7 +95,8 @@ impl Database {
         expect(found == expected, "lost-write", detail)?;
         expect(history.copies.get(&epoch).is_none_or(|(holder, _)| holder == node), "one-copy", detail)?;
         if epoch < newest {
-            // A restore cannot stop a pod on an unreachable node. That pod's writes are among those that the operator gave up.
+            // A restore cannot stop a pod on an unreachable node. The operator has accepted the loss of that
+            // pod's writes.
             let was_running =
                 history.running.get(node).is_some_and(|pods| pods.iter().any(|one| one.uid == pod.uid));
             let is_given_up = moves(origins, newest).all(|source| source > epoch);

@@ -1,4 +1,5 @@
-//! A backup location in memory, which replaces restic and S3. Transfers copy one file at a time, so they can be torn or interrupted.
+//! A backup location in memory, which replaces restic and S3. Transfers copy one file at a time, so they can
+//! be torn or interrupted.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -16,10 +17,10 @@ use super::database::{Content, FILES, epoch_of, read};
 
 /// The duration of a request.
 const REQUEST_MS: Range<u64> = 1..40;
-/// The time between the two files of a transfer. It often spans a write.
+/// The delay between copying the two files in a transfer. A write often happens during this delay.
 const TRANSFER_MS: Range<u64> = 50..900;
 
-/// The repository of the only volume.
+/// The backup repository for the simulation's only volume.
 #[derive(Default)]
 pub struct Location(pub Mutex<Repository>);
 
@@ -35,9 +36,9 @@ pub struct Repository {
 /// Determines the data that a new copy must have.
 #[derive(Clone, Debug)]
 pub enum Origin {
-    /// All writes to the copy with this epoch.
+    /// The new copy must contain all writes to the source copy with this epoch.
     Move(u64),
-    /// The content of the newest backup.
+    /// The new copy must match this content from the newest backup.
     Restore(Content),
 }
 
@@ -49,7 +50,7 @@ struct Snapshot {
 }
 
 impl Location {
-    /// A request may fail before or after it takes effect.
+    /// Simulates a request, which may fail before or after it takes effect.
     async fn request<T>(&self, apply: impl FnOnce(&mut Repository) -> T) -> io::Result<T> {
         self.delay(REQUEST_MS).await?;
         let response = apply(&mut self.0.lock());
@@ -63,7 +64,7 @@ impl Location {
     }
 
     async fn upload(&self, transfer: &Transfer, mode: Mode) -> io::Result<String> {
-        // Only the move of a large volume uses a delta.
+        // Usually report a large size, because only large volumes are moved with a delta transfer.
         transfer.report(0, if rand::random_bool(0.7) { 1 << 30 } else { 0 });
         let (epoch, mut content) = (epoch_of(&transfer.path)?, read(&transfer.path));
         self.delay(TRANSFER_MS).await?;
